@@ -22,6 +22,7 @@ pub use webhooks::run as run_webhook;
 use changes::{Changes, Happening};
 use pgherd_api::events::CloudEvent;
 use pgherd_messages::events::{Event, EventFeed, EventId, EventInput, EventSink};
+use pgherd_messages::operation_progress::timestamp_ms;
 use pgherd_types::{NodeStatus, WallTime};
 use serde_json::{Value, json};
 use std::io;
@@ -119,7 +120,7 @@ impl Recorder {
             id: Some(self.last.to_string()),
             source: self.source.clone(),
             kind: kind.clone(),
-            time: time(at),
+            time: timestamp_ms(at),
             datacontenttype: "application/json".to_owned(),
             data,
         };
@@ -129,14 +130,6 @@ impl Recorder {
             text: json!(document).to_string(),
         }
     }
-}
-
-/// RFC 3339.
-fn time(at: WallTime) -> String {
-    jiff::Timestamp::from_millisecond(at.0)
-        .unwrap_or_default()
-        .strftime("%Y-%m-%dT%H:%M:%S.%3fZ")
-        .to_string()
 }
 
 fn term(status: &NodeStatus) -> u32 {

@@ -166,12 +166,8 @@ impl Change {
     }
 
     fn is_done(&self, cluster: &Cluster, old: &MemberName) -> bool {
-        let is_running = |name: &MemberName| {
-            cluster
-                .members
-                .get(name)
-                .is_some_and(|member| member.doc.state == "running")
-        };
+        let is_running =
+            |name: &MemberName| cluster.doc_of(name).is_some_and(|it| it.state == "running");
         let leader_is_done = cluster
             .leader_member()
             .is_some_and(|leader| leader.doc.role == Some(self.role) && is_running(&leader.name));
@@ -186,7 +182,7 @@ fn is_standby(cluster: &Cluster) -> bool {
 
 fn status(cluster: &Cluster, old: &MemberName) -> String {
     let member = |name: &MemberName| {
-        let doc = cluster.members.get(name).map(|member| &member.doc);
+        let doc = cluster.doc_of(name);
         let role = doc.and_then(|doc| doc.role).map_or("unknown", Role::as_str);
         format!(
             "{name} is {role}, {}",

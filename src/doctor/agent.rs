@@ -86,16 +86,8 @@ fn warning(trouble: &Error) -> Diagnosis {
     reported(trouble).same_as("member_warning")
 }
 
-/// An agent of version 1.0 may end its text with a hint inside a parenthesis.
 fn reported(error: &Error) -> Diagnosis {
-    let mut diagnosis = Diagnosis::from_hinted(error, SEE_LOG);
-    let Diagnosis {
-        message, remedy, ..
-    } = &mut diagnosis;
-    if remedy.ends_with(')') && !remedy.contains('(') {
-        message.extend(remedy.pop());
-    }
-    diagnosis
+    Diagnosis::from_hinted(error.clone().with_closed_parenthesis(), SEE_LOG)
 }
 
 #[cfg(test)]

@@ -144,7 +144,7 @@ fn maintain(server: &Postgres, repository: &Repository<'_>, timeline: Timeline) 
     let mut contents = Contents::read(repository, dir)?;
     // The timeline can be older than the stanza, and no recovery can follow it without its history.
     let archived = contents.archive.timelines.get(&timeline);
-    let name = format!("{:08X}.history", timeline.0);
+    let name = timeline.history_file();
     let lacks_history = !rows.is_empty() && archived.is_none_or(|it| it.created_at.is_none());
     if !repository.is_full() {
         if lacks_history {

@@ -172,7 +172,7 @@ pub fn check(view: &View, decision: &Decision, now: Now) -> Result<(), Breach> {
 
 fn is_deposed_primary(view: &View, name: &MemberName) -> bool {
     view.cluster.get().is_some_and(|cluster| {
-        let role = cluster.members.get(name).and_then(|member| member.doc.role);
+        let role = cluster.doc_of(name).and_then(|it| it.role);
         let holds_lock = cluster.is_led_by(name);
         matches!(role, Some(Role::Primary | Role::Promoted)) && !holds_lock
     })

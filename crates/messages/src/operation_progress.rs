@@ -59,7 +59,7 @@ pub fn is_planned_stop(cluster: &Cluster, member: &MemberName) -> bool {
         let mut failures = [Crashed, StartFailed, StopFailed].into_iter();
         failures.any(|phase| phase.as_str() == it.doc.state)
     });
-    let doc = cluster.members.get(member).map(|it| &it.doc);
+    let doc = cluster.doc_of(member);
     let is_late = upgrade.phase == UpgradePhase::Finishing
         && upgrade.standbys.contains(member)
         && cluster.progress_of(member).is_some()
@@ -83,4 +83,12 @@ pub fn kept_standby(cluster: &Cluster) -> Option<&MemberName> {
 /// One line about the operation in progress, without a capital or a full stop.
 pub fn describe(cluster: &Cluster) -> Option<String> {
     cluster.active_operation()?.planned().describe(cluster)
+}
+
+/// RFC 3339, always with milliseconds.
+pub fn timestamp_ms(at: WallTime) -> String {
+    jiff::Timestamp::from_millisecond(at.0)
+        .unwrap_or_default()
+        .strftime("%Y-%m-%dT%H:%M:%S.%3fZ")
+        .to_string()
 }

@@ -2,8 +2,8 @@
 
 use crate::{
     ChangeIndex, ClusterOperation, FailoverKey, FailoverSummary, HistoryRow, LeaseId, Lsn, Member,
-    MemberName, Revision, Role, ServerPhase, Settings, SyncSeen, SystemId, Timeline, TimelineCause,
-    TimelineOrigin, Upgrade, WalPadding,
+    MemberDoc, MemberName, Revision, Role, ServerPhase, Settings, SyncSeen, SystemId, Timeline,
+    TimelineCause, TimelineOrigin, Upgrade, WalPadding,
 };
 use std::collections::BTreeMap;
 
@@ -134,6 +134,10 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    pub fn doc_of(&self, member: &MemberName) -> Option<&MemberDoc> {
+        Some(&self.members.get(member)?.doc)
+    }
+
     /// The members whose keys name this site.
     pub fn members_in<'c>(&'c self, site: &'c str) -> impl Iterator<Item = &'c Member> {
         let members = self.members.values();
@@ -181,7 +185,7 @@ impl Cluster {
     /// knowledge of an unregistered candidate. Only its member key rules that out.
     pub fn needs_down_statement(&self, settings: &Settings, candidate: &MemberName) -> bool {
         let may_be_primary = |name| {
-            let doc = self.members.get(name).map(|it| &it.doc);
+            let doc = self.doc_of(name);
             doc.is_none_or(|it| !it.is_down() && it.role != Some(Role::Replica))
         };
         let listed = self.failsafe.as_ref().filter(|_| settings.failsafe_mode);

@@ -34,6 +34,16 @@ impl Error {
         Self::new(parts.next().unwrap_or_default()).with_hints(parts)
     }
 
+    /// An older agent may write `cause (detail; hint: remedy)`.
+    #[must_use]
+    pub fn with_closed_parenthesis(self) -> Self {
+        let is_open = self.cause().matches('(').count() > self.cause().matches(')').count();
+        match self.to_string().strip_suffix(')').filter(|_| is_open) {
+            Some(text) => Self::from_wire(text).reword(|cause| cause + ")"),
+            None => self,
+        }
+    }
+
     /// Makes this error the source of a new one.
     #[must_use]
     pub fn context(mut self, message: impl Into<String>) -> Self {

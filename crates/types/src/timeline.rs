@@ -23,6 +23,10 @@ use serde::{Deserialize, Serialize};
 pub struct Timeline(pub u32);
 
 impl Timeline {
+    pub fn history_file(self) -> String {
+        format!("{:08X}.history", self.0)
+    }
+
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }

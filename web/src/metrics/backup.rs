@@ -10,9 +10,8 @@ pub fn put(page: &mut Page, status: &NodeStatus) {
         return;
     };
     let Some(report) = cluster
-        .members
-        .get(&status.name)
-        .and_then(|it| it.doc.backup.as_ref())
+        .doc_of(&status.name)
+        .and_then(|it| it.backup.as_ref())
     else {
         return;
     };

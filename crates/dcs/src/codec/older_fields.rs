@@ -45,14 +45,8 @@ pub(super) fn complete(
     listed
 }
 
-/// An older agent may write `cause (detail; hint: remedy)`.
 pub(super) fn error(text: impl AsRef<str>) -> Error {
-    let error = Error::from_wire(&text);
-    let is_open = error.cause().matches('(').count() > error.cause().matches(')').count();
-    match text.as_ref().strip_suffix(')').filter(|_| is_open) {
-        Some(text) => Error::from_wire(text).reword(|cause| cause + ")"),
-        None => error,
-    }
+    Error::from_wire(text).with_closed_parenthesis()
 }
 
 #[cfg(test)]

@@ -160,7 +160,7 @@ impl Kubernetes {
         self.list_all(deadline).await?;
         let (mut reading, me) = (self.reading(), self.layout.me());
         if let Some(member) = reading.cluster.members.get_mut(me) {
-            member.doc.heartbeat = before.members.get(me).and_then(|it| it.doc.heartbeat);
+            member.doc.heartbeat = before.doc_of(me).and_then(|it| it.heartbeat);
         }
         Ok(reading)
     }

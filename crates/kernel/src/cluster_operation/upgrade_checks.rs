@@ -41,10 +41,7 @@ pub(super) fn results(
     let is_overdue = now >= view.cluster_operation.since() + STANDBY_CHECK_TIMEOUT;
     for name in upgrade.standbys.iter().chain(&upgrade.kept) {
         let mut found: Vec<_> = of_standby(cluster, running, name).into_iter().collect();
-        let is_running = cluster
-            .members
-            .get(name)
-            .is_some_and(|it| it.doc.is_running());
+        let is_running = cluster.doc_of(name).is_some_and(|it| it.is_running());
         match cluster
             .progress_of(name)
             .filter(|it| it.stage == Stage::Checked || !it.errors.is_empty())

@@ -342,9 +342,8 @@ fn has_finished(view: &View, id: u64) -> bool {
 fn have_switched(view: &View, cluster: &Cluster, members: &[MemberName], now: Instant) -> bool {
     let is_on_its_way = |name: &MemberName| {
         let streams = cluster
-            .members
-            .get(name)
-            .is_some_and(|it| it.doc.replication_state.is_some());
+            .doc_of(name)
+            .is_some_and(|it| it.replication_state.is_some());
         *name != view.me.name
             && !streams
             && cluster

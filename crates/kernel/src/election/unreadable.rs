@@ -16,9 +16,8 @@ use pgherd_types::{
 pub fn reason(cluster: &Cluster, reports: &[PeerReport]) -> Option<Reason> {
     let allows_promotion = |name: &MemberName| {
         cluster
-            .members
-            .get(name)
-            .is_none_or(|member| member.doc.tags.allows_promotion())
+            .doc_of(name)
+            .is_none_or(|it| it.tags.allows_promotion())
     };
     let peers: Vec<(MemberName, Error)> = unreadable(reports)
         .filter(|(name, _)| allows_promotion(name))

@@ -181,7 +181,7 @@ fn no_candidate_cause(cluster: &Cluster, wanted: &CandidateCriteria<'_>) -> Stri
     let Some(name) = wanted.only else {
         return "candidates list is empty".to_owned();
     };
-    match cluster.members.get(name).map(|member| &member.doc) {
+    match cluster.doc_of(name) {
         None => format!("member {name} does not exist"),
         Some(doc) if !doc.tags.allows_promotion() => {
             format!("Member {name} is not allowed to promote by its tags")

@@ -191,12 +191,7 @@ fn candidates_connect(
         CandidateSearch::Able(names) => names.as_slice(),
         CandidateSearch::NoCandidate(_) => &[],
     };
-    let is_nostream = |name: &MemberName| {
-        cluster
-            .members
-            .get(name)
-            .is_some_and(|member| member.doc.tags.nostream)
-    };
+    let is_nostream = |name: &MemberName| cluster.doc_of(name).is_some_and(|it| it.tags.nostream);
     let reports = view.peers.reports().iter();
     let responses = reports.filter_map(|report| match &report.response {
         PeerResponse::Status(peer)

@@ -57,7 +57,7 @@ fn skipped(me: &MemberName, recovery: &StoreRecovery) -> u32 {
 /// have run through the recovery in maintenance mode, while another database was promoted.
 pub(crate) fn requires_election(view: &View, cluster: &Cluster, timeline: Timeline) -> bool {
     let is_not_ahead = |name: &MemberName| {
-        let theirs = cluster.members.get(name).and_then(|it| it.doc.timeline);
+        let theirs = cluster.doc_of(name).and_then(|it| it.timeline);
         *name == view.me.name || theirs.is_some_and(|it| it <= timeline)
     };
     (cluster.status.recovery.as_ref()).is_some_and(|it| !it.databases.iter().all(is_not_ahead))

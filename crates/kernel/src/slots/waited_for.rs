@@ -80,9 +80,8 @@ pub fn waited_for(view: &View, now: Instant) -> Option<BTreeSet<String>> {
 fn allows_promotion(view: &View, cluster: &Cluster, name: &MemberName) -> bool {
     *name != view.me.name
         && cluster
-            .members
-            .get(name)
-            .is_none_or(|member| member.doc.tags.allows_promotion())
+            .doc_of(name)
+            .is_none_or(|it| it.tags.allows_promotion())
 }
 
 /// Will `member` stream from this standby after its promotion?

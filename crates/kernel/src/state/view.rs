@@ -466,9 +466,8 @@ impl View {
     pub fn former_name(&self, cluster: &Cluster) -> Option<SyncName> {
         let is_another = |name: &MemberName| {
             cluster
-                .members
-                .get(name)
-                .is_some_and(|member| member.doc.api_url.as_ref() != Some(&self.me.api_url))
+                .doc_of(name)
+                .is_some_and(|it| it.api_url.as_ref() != Some(&self.me.api_url))
         };
         self.me
             .former_name

@@ -97,7 +97,7 @@ impl View {
                 .filter(|_| cause == FailoverCause::EarlyFailover),
         };
         let sync = before.sync.active();
-        let former = before.members.get(&key.name).map(|member| &member.doc);
+        let former = before.doc_of(&key.name);
         let outage = Outage {
             loss: loss.clone(),
             healthy_at,
@@ -147,10 +147,7 @@ fn expected_standbys(view: &View, cluster: &Cluster) -> SyncNames {
     let is_alive = |name: &MemberName| match loss {
         Some(loss) if !loss.cause.is_planned() => change.survivors.contains(name),
         Some(loss) if loss.leader == *name => true,
-        _ => cluster
-            .members
-            .get(name)
-            .is_some_and(|it| it.doc.is_operational()),
+        _ => cluster.doc_of(name).is_some_and(|it| it.is_operational()),
     };
     let streams = |name: &SyncName| view.sync.tags.get(name).is_some_and(|it| !it.nostream);
     let names = view.peers.last_seen().map(|(name, _)| name);

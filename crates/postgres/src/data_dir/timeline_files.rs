@@ -23,7 +23,7 @@ const SKIPPED_MAX: u32 = 10_000;
 fn path(data_dir: &Path, timeline: u32) -> PathBuf {
     data_dir
         .join("pg_wal")
-        .join(format!("{timeline:08X}.history"))
+        .join(Timeline(timeline).history_file())
 }
 
 fn is_placeholder(path: &Path) -> bool {

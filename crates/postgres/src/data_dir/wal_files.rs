@@ -167,7 +167,7 @@ impl WalFiles {
     /// timeline, and they can keep their numbers (`RemoveNonParentXlogFiles`). Without a readable
     /// history file, the segment is assumed to contain WAL, so that it is never discarded.
     fn is_inherited(&self, page: &SegmentHeader, timeline: Timeline) -> bool {
-        let history = self.dir.join(format!("{:08X}.history", timeline.0));
+        let history = self.dir.join(timeline.history_file());
         let rows = timeline_files::parse(&std::fs::read_to_string(history).unwrap_or_default());
         (1..timeline.0).contains(&page.timeline)
             && rows.last().is_none_or(|it| page.position < it.switch_lsn.0)

@@ -265,7 +265,7 @@ impl ReplicaPlan {
     pub fn prepare_recovery(&self, server: &Postgres, repository: &Repository<'_>) -> Outcome<()> {
         let dir = &server.options.data_dir;
         for number in self.backup_timeline.next().0..=self.timeline.0 {
-            let name = format!("{number:08X}.history");
+            let name = Timeline(number).history_file();
             let path = dir.join("pg_wal").join(&name);
             match repository.fetch(&name, &path, dir) {
                 Err(OperationError::Failed(_)) if number < self.timeline.0 => {

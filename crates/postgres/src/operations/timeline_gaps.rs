@@ -212,7 +212,7 @@ struct WalFile<'a> {
 
 impl<'a> WalFile<'a> {
     fn history(server: &'a Postgres, timeline: u32) -> Self {
-        let name = format!("{timeline:08X}.history");
+        let name = Timeline(timeline).history_file();
         Self { server, name }
     }
 

@@ -8,7 +8,8 @@ use pgherd_api::operations::{
     OperationDetails, OperationPhase, OperationProgress, OperationState, OperationStatus,
 };
 use pgherd_messages::events::{Event, EventFeed, Kinds};
-use pgherd_types::{NodeStatus, Now, WallTime, millis};
+use pgherd_messages::operation_progress::timestamp_ms;
+use pgherd_types::{NodeStatus, Now, millis};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -103,8 +104,8 @@ impl Record {
             operation: Some(self.operation.as_str().to_owned()),
             from: Some(self.client.clone()),
             state: Some(state),
-            begun: time(self.begun.wall),
-            ended: ended.map(|ended| time(ended.at.wall)),
+            begun: timestamp_ms(self.begun.wall),
+            ended: ended.map(|ended| timestamp_ms(ended.at.wall)),
             took_ms: Some(millis(until.since(self.begun.mono))),
             status: ended.map(|ended| ended.response.code.as_u16()),
             text: ended.and_then(|ended| ended.response.body.clone()),
@@ -207,11 +208,4 @@ fn progress(status: &NodeStatus, begun: Option<i64>) -> Option<OperationProgress
         total_bytes: total,
         eta_s,
     })
-}
-
-fn time(at: WallTime) -> String {
-    jiff::Timestamp::from_millisecond(at.0)
-        .unwrap_or_default()
-        .strftime("%Y-%m-%dT%H:%M:%S.%3fZ")
-        .to_string()
 }

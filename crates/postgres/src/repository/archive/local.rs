@@ -39,12 +39,12 @@ impl Archive {
         let Some((tip, last)) = written.last().copied() else {
             return Ok(None);
         };
-        let name = format!("{:08X}.history", tip.0);
+        let name = tip.history_file();
         self.add_file(&name, &self.files.dir.join(&name))?;
         let history = self.history(tip);
         written.retain(|(timeline, number)| history.timeline_of(*number) == *timeline);
         for span in history.spans {
-            let name = format!("{:08X}.history", span.timeline.0);
+            let name = span.timeline.history_file();
             self.add_file(&name, &self.files.dir.join(&name))?;
         }
         for (timeline, number) in written {
