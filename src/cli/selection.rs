@@ -5,10 +5,10 @@ use super::schedule::Moment;
 use super::session::Session;
 use clap::ValueEnum;
 use pgherd_types::{Cluster, Member, Role, bail, err};
-use std::fmt;
 
 /// Selects members by their role.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, derive_more::Display)]
+#[display(rename_all = "kebab-case")]
 pub enum RoleFilter {
     /// The leader.
     Leader,
@@ -23,19 +23,6 @@ pub enum RoleFilter {
     Standby,
     /// Every member.
     Any,
-}
-
-impl fmt::Display for RoleFilter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Leader => "leader",
-            Self::Primary => "primary",
-            Self::StandbyLeader => "standby-leader",
-            Self::Replica => "replica",
-            Self::Standby => "standby",
-            Self::Any => "any",
-        })
-    }
 }
 
 impl RoleFilter {

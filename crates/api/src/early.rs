@@ -3,7 +3,6 @@
 
 use crate::Field;
 use pgherd_types::{FencingVote, Lsn, MemberName, Reach, Revision, SyncName, Timeline};
-use std::fmt;
 
 document! {
     pub struct ReachRequest {
@@ -45,19 +44,12 @@ document! {
 }
 
 /// Why a response must not be used.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, derive_more::Display)]
 pub enum ResponseError {
+    #[display("a different member responded")]
     WrongMember,
+    #[display("invalid response")]
     Invalid,
-}
-
-impl fmt::Display for ResponseError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::WrongMember => "a different member responded",
-            Self::Invalid => "invalid response",
-        })
-    }
 }
 
 impl ReachResponse {

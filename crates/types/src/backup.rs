@@ -3,8 +3,9 @@
 use crate::WallTime;
 use serde::{Deserialize, Serialize};
 
-#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize, strum::IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum BackupKind {
     Full,
     /// pgherd takes none of these, but lists and restores them.
@@ -16,12 +17,8 @@ pub enum BackupKind {
 
 impl BackupKind {
     /// The text on the wire.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Full => "full",
-            Self::Differential => "differential",
-            Self::Incremental => "incremental",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 }
 

@@ -4,8 +4,9 @@ use crate::{Error, WallTime};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize, strum::IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "snake_case")]
 pub enum Severity {
     /// A recommendation, which affects no exit code and raises no alert.
     Advice,
@@ -18,12 +19,8 @@ pub enum Severity {
 
 impl Severity {
     /// The text on the wire.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Advice => "advice",
-            Self::Warning => "warning",
-            Self::Critical => "critical",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 
     /// The key that sorts the most severe first.

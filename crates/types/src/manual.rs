@@ -55,23 +55,15 @@ impl FailoverKey {
 }
 
 /// Why a leader transfers its role after a clean shutdown.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+#[derive(Copy, Clone, PartialEq, Eq, Debug, derive_more::Display)]
 pub enum HandoverKind {
+    #[display("switchover")]
     Switchover,
     /// The operator accepts the loss of commits that the candidate has not received.
+    #[display("manual failover")]
     ManualFailover,
+    #[display("failover from a failed disk")]
     FailedDisk,
-}
-
-/// Patroni's tools match the first two names in log messages.
-impl std::fmt::Display for HandoverKind {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Switchover => "switchover",
-            Self::ManualFailover => "manual failover",
-            Self::FailedDisk => "failover from a failed disk",
-        })
-    }
 }
 
 /// Identifies an operator's request to this node. The coordinator assigns increasing numbers.

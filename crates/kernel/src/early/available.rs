@@ -2,71 +2,56 @@
 
 use crate::View;
 use alloc::string::{String, ToString};
-use core::fmt;
 use pgherd_types::{Cluster, LeaderKey, Member, MemberName, Settings, SyncKey, SyncMode, SyncName};
 
 /// Without challenges, a majority of all members, counting the leader, must confirm its failure.
 const MEMBERS_MIN: usize = 3;
 
 /// Why early failover is unavailable, so that a failover waits for the lease to expire.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, derive_more::Display)]
 pub enum Unavailable {
+    #[display("early_failover is off")]
     Disabled,
+    #[display("maintenance mode is on")]
     MaintenanceMode,
+    #[display("this is a standby cluster")]
     StandbyCluster,
+    #[display("synchronous_mode is off")]
     NotSynchronous,
     /// The `sync` key does not name the current leader, or lists no standby.
+    #[display("the sync key lists no standby for the current leader")]
     NoVoters,
     /// This member cannot give a fencing vote, or could not be fenced by votes as the old leader.
-    Unsupported(MemberName),
-    /// No majority could confirm a failure, and this member does not support challenges.
-    NoChallenges(MemberName),
-    /// Too few of the standbys in the `sync` key could vote, or none could be promoted.
-    VotersMissing,
-    /// A voter is bound by a failsafe acknowledgement, and may have the most WAL.
-    FailsafeHold,
-    /// The DCS cannot perform the takeover.
-    NoTransactions(&'static str),
-    /// The keys may be outdated until the leader has rewritten them.
-    DcsRolledBack,
-    /// The cluster has no leader, or its leader key is not attached to a lease.
-    NoLeader,
-}
-
-impl fmt::Display for Unavailable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Disabled => f.write_str("early_failover is off"),
-            Self::MaintenanceMode => f.write_str("maintenance mode is on"),
-            Self::StandbyCluster => f.write_str("this is a standby cluster"),
-            Self::NotSynchronous => f.write_str("synchronous_mode is off"),
-            Self::NoVoters => f.write_str("the sync key lists no standby for the current leader"),
-            Self::Unsupported(member) => write!(
-                f,
-                "{member} does not support early failover, which requires pgherd, a DCS API with \
+    #[display(
+        "{_0} does not support early failover, which requires pgherd, a DCS API with \
                  transactions, a recent minor release of PostgreSQL 13 or later, and a \
                  synchronous_commit level that waits for standbys"
-            ),
-            Self::NoChallenges(member) => write!(
-                f,
-                "too few members are running to confirm a failure, and the agent of {member} \
+    )]
+    Unsupported(MemberName),
+    /// No majority could confirm a failure, and this member does not support challenges.
+    #[display(
+        "too few members are running to confirm a failure, and the agent of {_0} \
                  cannot use the DCS for that"
-            ),
-            Self::VotersMissing => {
-                f.write_str("too few synchronous standbys are running or eligible")
-            }
-            Self::FailsafeHold => f.write_str(
-                "the leader has not yet released a synchronous standby from its failsafe \
-                 acknowledgement",
-            ),
-            Self::NoTransactions(store) => write!(
-                f,
-                "the {store} API in use has no transactions, which early failover requires"
-            ),
-            Self::DcsRolledBack => f.write_str("the DCS has gone back in time"),
-            Self::NoLeader => f.write_str("the cluster has no leader"),
-        }
-    }
+    )]
+    NoChallenges(MemberName),
+    /// Too few of the standbys in the `sync` key could vote, or none could be promoted.
+    #[display("too few synchronous standbys are running or eligible")]
+    VotersMissing,
+    /// A voter is bound by a failsafe acknowledgement, and may have the most WAL.
+    #[display(
+        "the leader has not yet released a synchronous standby from its failsafe \
+                 acknowledgement"
+    )]
+    FailsafeHold,
+    /// The DCS cannot perform the takeover.
+    #[display("the {_0} API in use has no transactions, which early failover requires")]
+    NoTransactions(&'static str),
+    /// The keys may be outdated until the leader has rewritten them.
+    #[display("the DCS has gone back in time")]
+    DcsRolledBack,
+    /// The cluster has no leader, or its leader key is not attached to a lease.
+    #[display("the cluster has no leader")]
+    NoLeader,
 }
 
 /// Returns the leader key and the `sync` key on which an early failover would be based.

@@ -29,52 +29,36 @@ pub struct Requirements<'a> {
 }
 
 /// Why a member cannot take over.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, derive_more::Display)]
 pub enum Obstacle {
     /// The member did not respond.
+    #[display("is not reachable")]
     NotReachable,
     /// The agent responded without a WAL position, typically because PostgreSQL is not running.
+    #[display("reports no WAL position (is PostgreSQL running?)")]
     NoPosition,
     /// The response is unusable.
+    #[display("returned an unusable response: {_0}")]
     Unreadable(Error),
     /// A row of the eligibility table applies. Holds its summary.
+    #[display("{_0}")]
     Ineligible(&'static str),
     /// PostgreSQL is not in recovery.
+    #[display("is not a standby")]
     NotStandby,
     /// The member reports that it would not acquire the leader lock.
+    #[display("is currently not eligible for promotion (see pgherd explain)")]
     CannotLead,
     /// The member has given a failsafe acknowledgement, or may have before its agent started, and
     /// stays out of elections for this long.
+    #[display("may have given a failsafe acknowledgement and becomes eligible in {seconds} s")]
     FailsafeAckActive { seconds: u64 },
     /// The consumers of these logical slots could not resume.
+    #[display("has no safe copy of logical slots: {}", _0.join(", "))]
     LacksSlots(Vec<String>),
     /// PostgreSQL has just started. This condition is transient.
+    #[display("has just started and has not determined its WAL position yet")]
     PositionUnknown,
-}
-
-impl fmt::Display for Obstacle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotReachable => f.write_str("is not reachable"),
-            Self::NoPosition => f.write_str("reports no WAL position (is PostgreSQL running?)"),
-            Self::Unreadable(cause) => write!(f, "returned an unusable response: {cause}"),
-            Self::Ineligible(summary) => f.write_str(summary),
-            Self::NotStandby => f.write_str("is not a standby"),
-            Self::CannotLead => {
-                f.write_str("is currently not eligible for promotion (see pgherd explain)")
-            }
-            Self::FailsafeAckActive { seconds } => write!(
-                f,
-                "may have given a failsafe acknowledgement and becomes eligible in {seconds} s"
-            ),
-            Self::LacksSlots(slots) => {
-                write!(f, "has no safe copy of logical slots: {}", slots.join(", "))
-            }
-            Self::PositionUnknown => {
-                f.write_str("has just started and has not determined its WAL position yet")
-            }
-        }
-    }
 }
 
 /// Why no member can take over.

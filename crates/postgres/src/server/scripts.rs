@@ -26,32 +26,23 @@ const LISTS_MAX: usize = 20;
 const BEFORE_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How a script terminated.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, derive_more::Display)]
 pub enum ScriptEnd {
     /// The script exited with this code.
+    #[display("exited with exit code {_0}")]
     Exited(i32),
     /// The script was terminated by this signal, which pgherd did not send.
+    #[display("was terminated by signal {_0}")]
     Signalled(i32),
     /// The script could not be started or monitored, for this reason.
+    #[display("could not be run: {_0}")]
     NotStarted(String),
     /// The script was killed after this timeout.
+    #[display("timed out after {} s and was killed", _0.as_secs())]
     TimedOut(Duration),
     /// The script was killed because its result was no longer needed.
+    #[display("was cancelled and killed")]
     GivenUp,
-}
-
-impl fmt::Display for ScriptEnd {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Exited(code) => write!(f, "exited with exit code {code}"),
-            Self::Signalled(signal) => write!(f, "was terminated by signal {signal}"),
-            Self::NotStarted(cause) => write!(f, "could not be run: {cause}"),
-            Self::TimedOut(limit) => {
-                write!(f, "timed out after {} s and was killed", limit.as_secs())
-            }
-            Self::GivenUp => f.write_str("was cancelled and killed"),
-        }
-    }
 }
 
 /// Runs a script until it exits, until `timeout`, or until `check_cancelled` returns false. Blocks

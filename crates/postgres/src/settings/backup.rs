@@ -4,7 +4,7 @@ use crate::settings::options::PostgresOptions;
 use pgherd_state_file::names;
 use pgherd_types::RestoreTarget;
 use std::collections::BTreeMap;
-use std::fmt::{self, Write};
+use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 pub(crate) const PROGRAM: &str = "pgbackrest";
@@ -24,14 +24,14 @@ const ARCHIVING: [(&str, &str); 3] = [
 pub(crate) const UNARCHIVED: &str = "unarchived";
 const DEFAULT_REGION: &str = "us-east-1";
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, derive_more::Display)]
 pub enum Location {
+    #[display("{}", _0.display())]
     Directory(PathBuf),
-    S3 {
-        bucket: String,
-        path: String,
-    },
+    #[display("s3://{bucket}{path}")]
+    S3 { bucket: String, path: String },
     /// The first repository of the user's `pgbackrest.conf`.
+    #[display("of {}", _0.display())]
     ConfigFile(PathBuf),
 }
 
@@ -73,16 +73,6 @@ impl Location {
             Self::S3 { .. } => None,
         };
         self == other || (real(self).is_some() && real(self) == real(other))
-    }
-}
-
-impl fmt::Display for Location {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Directory(path) => path.display().fmt(f),
-            Self::S3 { bucket, path } => write!(f, "s3://{bucket}{path}"),
-            Self::ConfigFile(path) => write!(f, "of {}", path.display()),
-        }
     }
 }
 
