@@ -177,22 +177,21 @@ fn known_position(behind: &Behind, position: fn(&Behind) -> Position) -> Positio
 }
 
 /// A footer line for each replica whose replay is at least a second behind.
-pub fn lag_lines(cluster: &Cluster, now: WallTime) -> Vec<String> {
+pub fn lag_lines(cluster: &Cluster, now: WallTime) -> Vec<Note> {
     let line = |member: &MemberView| {
         let seconds = member.behind?.lag_ms(now)? / 1000;
-        (seconds > 0).then(|| format!(" {}: replay lag is {seconds} s", member.name))
+        (seconds > 0)
+            .then(|| Note::about(&member.name.into(), format!("replay lag is {seconds} s")))
     };
     let members = members(cluster, sync_mode(cluster));
     members.iter().filter_map(line).collect()
 }
 
 /// A footer line for each former primary whose member key is outdated.
-pub fn deposed_lines(cluster: &Cluster) -> impl Iterator<Item = String> {
+pub fn deposed_lines(cluster: &Cluster) -> impl Iterator<Item = Note> {
+    let text = "former primary, has not reported since the failover";
     let deposed = cluster.members.values().filter(|it| cluster.is_deposed(it));
-    deposed.map(|member| {
-        let name = printable(member.name.as_str());
-        format!(" {name}: former primary, has not reported since the failover")
-    })
+    deposed.map(move |member| Note::about(&member.name, text))
 }
 
 /// Reasons for a pending restart, as `parameter: old->new`.
@@ -395,55 +394,46 @@ fn system_id(cluster: &Cluster) -> String {
 
 /// Footer lines: maintenance mode, a scheduled switchover, a cluster operation, and problems
 /// reported by members.
-pub fn service_lines(cluster: &Cluster) -> Vec<String> {
-    let maintenance = paused(cluster).then(|| " Maintenance mode: on".to_owned());
-    let scheduled = scheduled_switchover(cluster).into_iter().flatten();
-    // Patroni members do not report shared addresses, so those have lines of their own.
-    let problems = conditions::of_cluster(cluster)
-        .into_iter()
-        .filter_map(|it| it.problem())
-        .filter(|it| it.id != "address_shared");
-    maintenance
-        .into_iter()
-        .chain(scheduled)
-        .chain(operation_lines(cluster))
-        .chain(problems.map(|it| format!(" {}", printable(&it.text))))
-        .chain(cluster.members.values().filter_map(progress_line))
-        .chain(cluster.members.values().filter_map(ineligible_line))
-        .chain(shared_address_lines(cluster))
-        .collect()
-}
-
-fn operation_lines(cluster: &Cluster) -> impl Iterator<Item = String> {
-    let progress = describe(cluster).map(|text| format!(" In progress: {}", printable(&text)));
-    let errors = cluster.members.keys().flat_map(|name| {
+pub fn service_lines(cluster: &Cluster) -> Vec<Note> {
+    let general = [
+        paused(cluster).then(|| " Maintenance mode: on".to_owned()),
+        scheduled_switchover(cluster).map(|lines| lines.join("\n")),
+        describe(cluster).map(|text| format!(" In progress: {}", printable(&text))),
+    ];
+    let mut notes = Vec::from_iter(general.into_iter().flatten().map(|it| Note(None, it)));
+    for name in cluster.members.keys() {
         let errors = upgrade_errors(cluster, name).iter();
-        errors.map(move |error| format!(" {name}: major upgrade: {}", printable(error)))
-    });
-    progress.into_iter().chain(errors)
-}
-
-fn progress_line(member: &Member) -> Option<String> {
-    Some(format!(" {}: {}", member.name, member.doc.progress?))
+        notes.extend(errors.map(|it| Note::about(name, format!("major upgrade: {it}"))));
+    }
+    for reported in conditions::of_cluster(cluster) {
+        // Patroni members do not report shared addresses, so those have lines of their own.
+        let problem = reported.problem().filter(|it| it.id != "address_shared");
+        notes.extend(problem.map(|it| match it.member {
+            Some(_) => Note::about(reported.member, &reported.condition),
+            None => Note(None, format!(" {}", printable(it.text))),
+        }));
+    }
+    let members = || cluster.members.values();
+    notes.extend(members().filter_map(|it| Some(Note::about(&it.name, it.doc.progress?))));
+    notes.extend(members().filter_map(|it| {
+        let cause = it.doc.ineligible.clone()?;
+        Some(Note::about(
+            &it.name,
+            cause.context("not eligible for promotion"),
+        ))
+    }));
+    notes.extend(shared_address_lines(cluster).map(|it| Note(None, it)));
+    notes
 }
 
 /// Warns about members that advertise the same address, since only one of them is reachable.
 fn shared_address_lines(cluster: &Cluster) -> impl Iterator<Item = String> {
-    cluster
-        .shared_addresses()
-        .into_iter()
-        .map(|(address, members)| {
-            let names = members
-                .iter()
-                .map(MemberName::as_str)
-                .collect::<Vec<_>>()
-                .join(", ");
-            err!(
-                " {names}: have the same address {address}",
-                hint = "set a unique connect_address on each member"
-            )
-            .to_string()
-        })
+    let shared = cluster.shared_addresses().into_iter();
+    shared.map(|(address, members)| {
+        let names = Vec::from_iter(members.iter().map(MemberName::as_str)).join(", ");
+        let hint = "set a unique connect_address on each member";
+        err!(" {names}: have the same address {address}", hint = "{hint}").to_string()
+    })
 }
 
 /// A scheduled switchover in up to three lines, aligned at the colon.
@@ -495,14 +485,6 @@ pub fn failover_hint_line(cluster: &Cluster) -> Option<String> {
     ))
 }
 
-fn ineligible_line(member: &Member) -> Option<String> {
-    let cause = printable(member.doc.ineligible.as_ref()?);
-    Some(format!(
-        " {}: not eligible for promotion: {cause}",
-        member.name
-    ))
-}
-
 fn printable(text: impl ToString) -> String {
     text.to_string()
         .chars()
@@ -536,38 +518,42 @@ pub fn members_tsv(scope: &str, cluster: &Cluster, extended: bool) -> String {
 }
 
 /// A JSON array on one line. Empty values are omitted.
-pub fn members_json(scope: &str, cluster: &Cluster, extended: bool, footer: &[String]) -> String {
+pub fn members_json(scope: &str, cluster: &Cluster, extended: bool, footer: &[Note]) -> String {
     python_json::line(&objects(scope, cluster, extended, footer))
 }
 
 /// Empty values are omitted.
-pub fn members_yaml(scope: &str, cluster: &Cluster, extended: bool, footer: &[String]) -> String {
+pub fn members_yaml(scope: &str, cluster: &Cluster, extended: bool, footer: &[Note]) -> String {
     yaml_text::block(&objects(scope, cluster, extended, footer))
         .trim_end()
         .to_owned()
 }
 
-/// Splits the footer into notes, each with the member that it is about, if any.
-fn notes<'c>(cluster: &'c Cluster, footer: &[String]) -> Vec<(Option<&'c str>, String)> {
-    let mut notes: Vec<(Option<&str>, String)> = Vec::new();
-    for line in footer {
-        let text = line.trim();
-        if let Some((_, note)) = notes.last_mut().filter(|_| line.starts_with("  ")) {
-            *note += &format!(", {text}");
-            continue;
-        }
-        let about_member = cluster.members.keys().find_map(|name| {
-            let note = text.strip_prefix(name.as_str())?.strip_prefix(": ")?;
-            Some((Some(name.as_str()), note.to_owned()))
-        });
-        notes.push(about_member.unwrap_or_else(|| (None, text.to_owned())));
+/// An entry of the footer, with the member that it is about.
+pub struct Note(pub Option<MemberName>, pub String);
+
+impl Note {
+    fn about(member: &MemberName, text: impl ToString) -> Self {
+        Self(Some(member.clone()), printable(text))
     }
-    notes
+
+    pub fn line(&self) -> String {
+        match self {
+            Self(Some(member), text) => format!(" {}: {text}", printable(member)),
+            Self(None, text) => text.clone(),
+        }
+    }
 }
 
 /// Every row repeats the notes about the cluster, because tools expect an array of members.
-fn objects(scope: &str, cluster: &Cluster, extended: bool, footer: &[String]) -> Value {
-    let notes = notes(cluster, footer);
+fn objects(scope: &str, cluster: &Cluster, extended: bool, footer: &[Note]) -> Value {
+    let notes = Vec::from_iter(footer.iter().map(|note| match &note.0 {
+        Some(name) if cluster.members.contains_key(name) => (Some(name.as_str()), note.1.clone()),
+        _ => (
+            None,
+            Vec::from_iter(note.line().lines().map(str::trim)).join(", "),
+        ),
+    }));
     let rows = rows(cluster);
     let fields = fields(&rows, extended);
     let object = |row: &Row| {

@@ -368,7 +368,7 @@ impl<'a> Session<'a> {
         let footer = self.footer_lines(cluster);
         let footer = footer
             .iter()
-            .map(|line| palette.paint(Colour::Yellow, line));
+            .map(|note| palette.paint(Colour::Yellow, &note.line()));
         let table = table.coloured(palette, members::cell_colour);
         let lines: Vec<_> = [table].into_iter().chain(footer).collect();
         lines.join("\n")
@@ -376,17 +376,17 @@ impl<'a> Session<'a> {
 
     /// The footer of the member table. For compatibility with Patroni, `patronictl` omits the
     /// lag in seconds and the members that the cluster is waiting for.
-    pub fn footer_lines(&self, cluster: &Cluster) -> Vec<String> {
-        let waiting = members::waiting_line(cluster).filter(|_| self.is_pgherd());
-        let failover_hint = members::failover_hint_line(cluster).filter(|_| waiting.is_some());
-        let lags = members::lag_lines(cluster, pgherd_clock::now().wall);
-        members::service_lines(cluster)
-            .into_iter()
-            .chain(lags.into_iter().filter(|_| self.is_pgherd()))
-            .chain(members::deposed_lines(cluster).filter(|_| self.is_pgherd()))
-            .chain(waiting)
-            .chain(failover_hint)
-            .collect()
+    pub fn footer_lines(&self, cluster: &Cluster) -> Vec<members::Note> {
+        let mut notes = members::service_lines(cluster);
+        if self.is_pgherd() {
+            notes.extend(members::lag_lines(cluster, pgherd_clock::wall()));
+            notes.extend(members::deposed_lines(cluster));
+            let waiting = members::waiting_line(cluster);
+            let hint = members::failover_hint_line(cluster).filter(|_| waiting.is_some());
+            let lines = waiting.into_iter().chain(hint);
+            notes.extend(lines.map(|it| members::Note(None, it)));
+        }
+        notes
     }
 
     /// Reports a request that received no response. The command can continue with the next member.

@@ -60,6 +60,15 @@ fn cluster(members: impl IntoIterator<Item = Member>) -> Cluster {
     }
 }
 
+fn service_lines(cluster: &Cluster) -> Vec<String> {
+    let notes = Vec::from_iter(super::service_lines(cluster).iter().map(Note::line));
+    notes
+        .iter()
+        .flat_map(|it| it.lines())
+        .map(str::to_owned)
+        .collect()
+}
+
 #[test]
 fn two_member_cluster() {
     let cluster = cluster([
