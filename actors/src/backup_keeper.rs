@@ -123,10 +123,7 @@ impl Duty {
 }
 
 fn is_running(status: &NodeStatus) -> bool {
-    status
-        .postgres
-        .as_ref()
-        .is_some_and(|it| it.running().is_some())
+    status.running().is_some()
 }
 
 fn has_primary(status: &NodeStatus) -> bool {

@@ -306,12 +306,7 @@ fn tree(cluster: &Cluster) -> Vec<(usize, &str)> {
         if leader == Some(&member.name) {
             return None;
         }
-        let named = member
-            .doc
-            .tags
-            .replicatefrom
-            .as_deref()
-            .map(MemberName::from);
+        let named = member.replicates_from().map(MemberName::from);
         let named = named.filter(|name| *name != member.name && cluster.members.contains_key(name));
         named.or_else(|| leader.cloned())
     };

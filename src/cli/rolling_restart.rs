@@ -49,10 +49,7 @@ pub async fn run(
             .take(restart.step + 1)
             .skip(announced)
         {
-            let is_leader = cluster
-                .leader
-                .as_ref()
-                .is_some_and(|key| key.name == step.member);
+            let is_leader = cluster.is_led_by(&step.member);
             let how = match (is_leader, step.switches_over) {
                 (true, true) => " through a switchover",
                 (true, false) => " as the primary",

@@ -27,10 +27,7 @@ pub enum RoleFilter {
 
 impl RoleFilter {
     pub fn includes(self, cluster: &Cluster, member: &Member) -> bool {
-        let is_leader = cluster
-            .leader
-            .as_ref()
-            .is_some_and(|leader| leader.name == member.name);
+        let is_leader = cluster.is_led_by(&member.name);
         match self {
             Self::Leader => is_leader,
             Self::Primary => is_leader && member.doc.role == Some(Role::Primary),

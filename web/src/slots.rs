@@ -8,14 +8,14 @@ use pgherd_types::{SeenSlot, SlotNote};
 
 /// `None` without permanent logical slots, and while the server is unresponsive.
 pub fn safe(status: &NodeStatus) -> Option<Vec<String>> {
-    status.postgres.as_ref()?.running()?;
+    status.running()?;
     status.settings.slots.logical().next()?;
     Some(status.safe_slots.iter().cloned().collect())
 }
 
 /// Empty while the server is unresponsive.
 pub fn shown(status: &NodeStatus) -> IndexMap<String, Slot> {
-    let Some(running) = status.postgres.as_ref().and_then(|it| it.running()) else {
+    let Some(running) = status.running() else {
         return IndexMap::new();
     };
     let mut slots: IndexMap<_, _> = running

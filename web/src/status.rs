@@ -215,7 +215,7 @@ fn value_of(json: &str) -> Value {
 
 /// The `pgherd` object, without the time-dependent fields.
 fn extension(status: &NodeStatus) -> StatusExtension {
-    let server = status.postgres.as_ref().and_then(|state| state.serving());
+    let server = status.serving();
     let standby = server.filter(|server| server.in_recovery);
     let upstream = |(host, port)| Upstream {
         host: Some(host),

@@ -65,7 +65,7 @@ pub fn update(reason: &Reason, status: &NodeStatus) {
 
 fn promotable_server(status: &NodeStatus) -> Option<&RunningServer> {
     let may_lead = status.tags.allows_promotion() || status.leader_until.is_some();
-    let server = status.postgres.as_ref()?.running();
+    let server = status.running();
     server.filter(|_| may_lead && status.operation.is_none())
 }
 

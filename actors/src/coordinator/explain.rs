@@ -183,10 +183,7 @@ fn lease(lock: LeaderLock, now: Instant) -> Value {
 }
 
 fn postgresql(status: &NodeStatus) -> Value {
-    let running = status
-        .postgres
-        .as_ref()
-        .and_then(|postgres| postgres.serving());
+    let running = status.serving();
     json!({
         "state": status.phase.as_str(),
         "role": status.role.as_str(),

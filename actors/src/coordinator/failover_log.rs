@@ -40,7 +40,7 @@ impl FailoverLog {
         if let Reason::PromotedByLock { timeline } = reason {
             self.promoting = Some(*timeline);
         }
-        let server = status.postgres.as_ref().and_then(|state| state.serving());
+        let server = status.serving();
         let primary_on = server
             .filter(|it| !it.in_recovery)
             .and_then(|it| it.timeline);

@@ -6,7 +6,7 @@ use pgherd_types::{NodeStatus, ServerPhase};
 
 /// `leader_until` already excludes a leader that is shutting down or isolated.
 pub(super) fn order(status: &NodeStatus) -> StandInOrder {
-    let server = status.postgres.as_ref().and_then(|it| it.serving());
+    let server = status.serving();
     let is_primary = status.phase == ServerPhase::Running
         && status.settings.standby_cluster.is_none()
         && server.is_some_and(|server| !server.in_recovery);

@@ -316,13 +316,10 @@ fn own_status(view: &View, now: Now) -> PeerResponse {
 /// cleared.
 fn become_member(view: &mut View, member: &Member, now: Now) {
     let doc = &member.doc;
-    let system_id = view
-        .cluster
-        .get()
-        .and_then(|cluster| match cluster.initialize {
-            Some(pgherd_types::Initialize::Done(id)) => Some(id),
-            _ => None,
-        });
+    let system_id = view.initialize().and_then(|key| match key {
+        pgherd_types::Initialize::Done(id) => Some(*id),
+        _ => None,
+    });
     view.me = Me {
         name: member.name.clone(),
         conn_url: doc.conn_url.clone().unwrap_or_default(),

@@ -261,11 +261,7 @@ pub fn exist(view: &View) -> bool {
 
 /// The other members that have poolers configured.
 fn others(view: &View) -> impl Iterator<Item = &Member> {
-    let members = view
-        .cluster
-        .get()
-        .into_iter()
-        .flat_map(|c| c.members.values());
+    let members = view.members();
     members.filter(move |member| {
         let has_poolers = member.doc.poolers.as_ref().is_some_and(|it| it.count > 0);
         member.name != view.me.name && has_poolers

@@ -200,10 +200,7 @@ impl<'v> UpkeepPlanner<'v> {
     fn changed_ttl(&mut self, leads: bool) -> Option<Duration> {
         let view = self.view;
         let ttl = view.settings.ttl;
-        let initialize = view
-            .cluster
-            .get()
-            .and_then(|cluster| cluster.initialize.as_ref());
+        let initialize = view.initialize();
         let is_registered = matches!(initialize, Some(Initialize::Done(_) | Initialize::Garbage));
         let bootstraps =
             matches!(&view.operation, Some(running) if running.operation == Operation::Bootstrap);

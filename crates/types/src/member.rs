@@ -287,6 +287,10 @@ pub struct Member {
 }
 
 impl Member {
+    pub fn replicates_from(&self) -> Option<&str> {
+        self.doc.tags.replicatefrom.as_deref()
+    }
+
     /// The furthest position in the member key; zero if it has none.
     pub fn position(&self) -> Lsn {
         let doc = &self.doc;

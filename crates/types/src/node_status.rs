@@ -117,6 +117,14 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
+    pub fn running(&self) -> Option<&crate::RunningServer> {
+        self.postgres.as_ref()?.running()
+    }
+
+    pub fn serving(&self) -> Option<&crate::RunningServer> {
+        self.postgres.as_ref()?.serving()
+    }
+
     pub fn cluster(&self) -> Option<&Cluster> {
         self.cluster.as_ref().map(|(cluster, _)| &**cluster)
     }

@@ -36,7 +36,7 @@ pub fn changes(
 }
 
 fn server(status: &NodeStatus) -> Option<&RunningServer> {
-    status.postgres.as_ref()?.running()
+    status.running()
 }
 
 /// Reports when PostgreSQL starts or stops rejecting pgherd's connections. An unresponsive server
@@ -44,10 +44,7 @@ fn server(status: &NodeStatus) -> Option<&RunningServer> {
 fn login(last: &NodeStatus, status: &NodeStatus, happened: &mut Vec<Happening>) {
     let refusal = |status: &NodeStatus| status.postgres.as_ref().and_then(|p| p.refusal().cloned());
     let (before, after) = (refusal(last), refusal(status));
-    let serves = status
-        .postgres
-        .as_ref()
-        .is_some_and(|postgres| postgres.serving().is_some());
+    let serves = status.serving().is_some();
     if serves && before != after {
         happened.push(Happening::new(
             "postgresql.login",

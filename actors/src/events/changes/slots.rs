@@ -27,12 +27,7 @@ pub fn changes(before: &RunningServer, after: &RunningServer, happened: &mut Vec
 /// Reports notes that appear and clear. The slots are unknown while PostgreSQL is unresponsive, so
 /// no note clears.
 pub fn notes(status: &NodeStatus, phases: &mut Phases, happened: &mut Vec<Happening>) {
-    if status
-        .postgres
-        .as_ref()
-        .and_then(|postgres| postgres.running())
-        .is_none()
-    {
+    if status.running().is_none() {
         return;
     }
     let key = |note: &SlotNote| (note.slot.clone(), note.state);

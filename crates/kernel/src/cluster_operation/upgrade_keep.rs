@@ -113,9 +113,8 @@ pub(super) fn obstacle(
         let names = all_standbys(upgrade).filter(|it| *it != name);
         names.filter_map(|it| cluster.members.get(it))
     };
-    let cascades_from = |member: &Member, source: &MemberName| {
-        member.doc.tags.replicatefrom.as_deref() == Some(source.as_str())
-    };
+    let cascades_from =
+        |member: &Member, source: &MemberName| member.replicates_from() == Some(source.as_str());
     let can_acknowledge = |it: &Member| {
         !it.doc.tags.nosync && !all_standbys(upgrade).any(|source| cascades_from(it, source))
     };

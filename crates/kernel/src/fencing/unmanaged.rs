@@ -62,10 +62,7 @@ impl View {
     /// A standby with the cluster's system identifier is a member, and is managed from then on.
     pub(crate) fn join_cluster(&mut self) {
         let standby = self.serving().is_some_and(|serving| serving.in_recovery);
-        let registered = self
-            .cluster
-            .get()
-            .and_then(|cluster| cluster.initialize.as_ref());
+        let registered = self.initialize();
         let ours = self.system_id().map(Initialize::Done);
         if standby && ours.is_some() && registered == ours.as_ref() {
             self.unmanaged = None;

@@ -106,11 +106,7 @@ pub fn shut_down(view: &View, now: Instant) -> Verdict {
 
 /// Without a member that can be promoted, pausing the clients is pointless.
 fn has_possible_successor(view: &View) -> bool {
-    let others = view
-        .cluster
-        .get()
-        .into_iter()
-        .flat_map(|c| c.members.values());
+    let others = view.members();
     others
         .filter(|member| member.name != view.me.name)
         .any(|member| member.doc.tags.allows_promotion())

@@ -89,14 +89,7 @@ fn will_stream_from_here(view: &View, cluster: &Cluster, member: &Member) -> boo
     let is_leader = cluster.is_led_by(&member.name);
     let elsewhere =
         |from: &str| from != view.me.name.as_str() && cluster.members.contains_key(&from.into());
-    !is_leader
-        && member.doc.is_running()
-        && !member
-            .doc
-            .tags
-            .replicatefrom
-            .as_deref()
-            .is_some_and(elsewhere)
+    !is_leader && member.doc.is_running() && !member.replicates_from().is_some_and(elsewhere)
 }
 
 fn has_grace(view: &View, member: &Member, slot: &SeenSlot, now: Instant) -> bool {
@@ -106,10 +99,7 @@ fn has_grace(view: &View, member: &Member, slot: &SeenSlot, now: Instant) -> boo
         .last_seen(&slot.name)
         .is_some_and(|at| now < at + view.settings.ttl);
     let fed_here = member
-        .doc
-        .tags
-        .replicatefrom
-        .as_deref()
+        .replicates_from()
         .is_none_or(|from| from == view.me.name.as_str());
     last_seen && fed_here && member.doc.is_running()
 }

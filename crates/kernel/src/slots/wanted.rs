@@ -75,7 +75,7 @@ impl Finder<'_> {
             .filter(|m| m.name != me.name && !m.doc.tags.nostream);
         for member in others {
             let used_here = self.streams_from_here(member);
-            let named_us = member.doc.tags.replicatefrom.as_deref() == Some(me.name.as_str());
+            let named_us = member.replicates_from() == Some(me.name.as_str());
             let wanted = match self.keeps_for_later {
                 true => me.tags.allows_promotion() || named_us || used_here,
                 false => used_here,
@@ -111,10 +111,7 @@ impl Finder<'_> {
     fn streams_from_here(&self, member: &Member) -> bool {
         let me = &self.view.me.name;
         let from = member
-            .doc
-            .tags
-            .replicatefrom
-            .as_deref()
+            .replicates_from()
             .filter(|from| *from != member.name.as_str());
         let leads = self.cluster.is_led_by(&member.name);
         match from {

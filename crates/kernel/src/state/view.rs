@@ -34,10 +34,10 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 use core::time::Duration;
 use pgherd_types::{
-    BackupReport, Cluster, Condition, ControlData, Error, FailoverKey, Instant, LeaderKey,
-    LeaseGrant, LeaseId, MemberName, Operation, OperationEnd, OperationId, PostgresState,
-    RevisionGuard, RunningServer, Server, Settings, StoreDescription, SyncName, SystemId, Tags,
-    UpgradeRecord, Upstream,
+    BackupReport, Cluster, Condition, ControlData, Error, FailoverKey, Initialize, Instant,
+    LeaderKey, LeaseGrant, LeaseId, Member, MemberName, Operation, OperationEnd, OperationId,
+    PostgresState, RevisionGuard, RunningServer, Server, Settings, StoreDescription, SyncName,
+    SystemId, Tags, UpgradeRecord, Upstream,
 };
 
 /// How much later than its peers a member may reach a DCS that has recovered.
@@ -306,6 +306,15 @@ impl View {
     pub fn reachable_cluster(&self) -> Option<&Arc<Cluster>> {
         self.cluster.get().filter(|_| self.dcs_lost_since.is_none())
     }
+    pub(crate) fn members(&self) -> impl Iterator<Item = &Member> {
+        let cluster = self.cluster.get();
+        cluster.into_iter().flat_map(|it| it.members.values())
+    }
+
+    pub(crate) fn initialize(&self) -> Option<&Initialize> {
+        self.cluster.get()?.initialize.as_ref()
+    }
+
     /// The leader key as last read.
     pub fn leader_key(&self) -> Option<&LeaderKey> {
         self.cluster.get()?.leader.as_ref()
