@@ -117,50 +117,32 @@ pub struct CoordinatorParts {
 
 impl Coordinator {
     /// Needs a running actix system.
-    pub fn new(parts: CoordinatorParts) -> Self {
-        let CoordinatorParts {
-            mut kernel,
-            records,
-            scope,
-            links,
-            fence,
-            addresses,
-            status,
-            peers,
-            config,
-            failsafe_acks,
-            fencing_votes,
-            dcs_progress,
-            done,
-            unfit,
-        } = parts;
-        let fencing_votes = VoteKeeper::start(fencing_votes, records.fencing_vote.clone());
-        let dcs_progress = dcs_progress.keep(records.dcs_progress.clone());
-        kernel.reseed(random());
-        let dcs_last_seen = pgherd_types::WallTime(0);
+    pub fn new(mut parts: CoordinatorParts) -> Self {
+        parts.kernel.reseed(random());
+        let records = parts.records;
         Self {
-            kernel,
+            fencing_votes: VoteKeeper::start(parts.fencing_votes, records.fencing_vote.clone()),
+            dcs_progress: parts.dcs_progress.keep(records.dcs_progress.clone()),
             records,
-            scope,
-            links,
-            fence,
-            addresses,
-            status,
-            peers,
-            config,
-            failsafe_acks,
-            fencing_votes,
-            dcs_progress,
+            kernel: parts.kernel,
+            scope: parts.scope,
+            links: parts.links,
+            fence: parts.fence,
+            addresses: parts.addresses,
+            status: parts.status,
+            peers: parts.peers,
+            config: parts.config,
+            failsafe_acks: parts.failsafe_acks,
             vote_requests: early::VoteRequests::default(),
             dcs_probe: early::DcsProbe::default(),
             waiting: requests::Waiting::default(),
             alarm: None,
             reason_log: ReasonLog::default(),
             failover_log: FailoverLog::default(),
-            dcs_last_seen,
+            dcs_last_seen: pgherd_types::WallTime(0),
             dcs_survey: pgherd_types::DcsSurvey::default(),
-            done: Some(done),
-            unfit: Some(unfit),
+            done: Some(parts.done),
+            unfit: Some(parts.unfit),
             sent: Sent::default(),
             changes_slots: false,
             slot_log: SlotLog::default(),
