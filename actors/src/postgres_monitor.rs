@@ -57,20 +57,19 @@ impl PostgresMonitor {
         observed: Recipient<PostgresObserved>,
         every: Duration,
     ) -> Self {
-        let (observing, observe_again, finding_wal_end) = (false, false, false);
         Self {
             observer,
             observed,
             every,
             cadence: Cadence::default(),
-            observing,
-            observe_again,
+            observing: false,
+            observe_again: false,
             next_observation: None,
             watched: None,
             walsenders: WalsenderWatch::default(),
             gap_archiver: GapArchiver::default(),
             server_check: ServerCheck::default(),
-            finding_wal_end,
+            finding_wal_end: false,
             hung: None,
             replay_unblocker: None,
             last_data: None,

@@ -60,7 +60,10 @@ pub(super) async fn run(
 impl UpgradeLinks {
     pub async fn report(&self, server: &Arc<Postgres>) {
         let server = server.clone();
-        match blocking(move || upgrade_record(&server).map_err(Error::from)).await {
+        match spawn_blocking(move || Ok(upgrade_record(&server)?))
+            .await
+            .and_then(|it| it)
+        {
             Ok(record) => drop(self.recorded.send(UpgradeRecorded(record)).await),
             Err(cause) => log::error!("major upgrade: {cause}"),
         }
@@ -106,7 +109,7 @@ impl UpgradeLinks {
     ) -> Result<()> {
         let mut response = self.request(server, source, &bundle.bundle_sha256).await?;
         let own = server.clone();
-        let mut file = blocking(move || create_bundle(&own).map_err(Error::from)).await?;
+        let mut file = spawn_blocking(move || create_bundle(&own)).await??;
         let (mut buffer, mut remaining) = (Vec::new(), bundle.bundle_bytes);
         while remaining > 0 {
             control.check_cancelled()?;
@@ -121,16 +124,9 @@ impl UpgradeLinks {
             buffer.extend_from_slice(&chunk);
             if buffer.len() >= WRITE_BUFFER_BYTES || remaining == 0 {
                 let part = std::mem::take(&mut buffer);
-                file = blocking(move || file.write_all(&part).map(|()| file).map_err(Error::from))
-                    .await?;
+                file = spawn_blocking(move || file.write_all(&part).map(|()| file)).await??;
             }
         }
         Ok(())
     }
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
-    spawn_blocking(work).await?
 }
