@@ -238,6 +238,7 @@ fn is_usable_replica(
     status.phase == ServerPhase::Running
         && server.in_recovery
         && !server.is_broken
+        && !status.lacks_wal
         && !status.tags.noloadbalance
         && lag_bytes.is_none_or(|max| lag(status, server, WalStage::Replayed) <= max)
         && wanted_state.is_none_or(|state| server.replication_state() == Some(state))

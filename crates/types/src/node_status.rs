@@ -74,6 +74,8 @@ pub struct NodeStatus {
     pub hands_over: bool,
     /// The agent has suspended the processes of an isolated primary.
     pub is_suspended: bool,
+    /// Neither the upstream nor the archive has the WAL that this standby needs.
+    pub lacks_wal: bool,
     pub scheduled_restart: Option<ScheduledRestart>,
     /// The primary is running without the DCS on the failsafe acknowledgements of all members.
     pub failsafe_active: bool,

@@ -39,6 +39,7 @@ pub fn of(view: &View, reason: &Reason, now: Now) -> NodeStatus {
         operation: operation.map(Operation::name),
         is_fast_shutdown: operation == Some(&Operation::FAST_STOP),
         is_suspended: view.server.is_suspended(),
+        lacks_wal: view.server.lacks_wal(now.mono),
         hands_over: view.leadership.handover().is_some(),
         scheduled_restart: view.operator.scheduled_restart().cloned(),
         failsafe_active: view.dcs_lost_since.is_some() && view.lease.agreed(now.mono),

@@ -3,7 +3,7 @@
 
 use alloc::vec::Vec;
 use core::time::Duration;
-use pgherd_types::{Instant, PostgresState, RunningServer, Server, WalPadding};
+use pgherd_types::{Instant, Lsn, PostgresState, RunningServer, Server, Timeline, WalPadding};
 
 /// The number of crash times retained.
 const CRASHES_KEPT: usize = 8;
@@ -56,6 +56,8 @@ pub struct ServerHistory {
     standby_crashes: Option<(u32, Instant)>,
     copy_began: Option<(Instant, u64)>,
     moved_at: Option<Instant>,
+    /// The position after which the upstream has no WAL, and when the archive is given up too.
+    wal_gap: Option<(Option<Timeline>, Lsn, Instant)>,
     wal_padding: Option<WalPadding>,
     commits_wait: bool,
     is_suspended: bool,
@@ -88,6 +90,28 @@ impl ServerHistory {
     /// The last observation before the running clone or rewind advanced, and its byte count.
     pub fn copy_began(&self) -> Option<(Instant, u64)> {
         self.copy_began
+    }
+
+    /// Whether no source has the WAL that this standby needs. That stays true without an upstream.
+    pub fn lacks_wal(&self, now: Instant) -> bool {
+        self.wal_gap.is_some_and(|(.., from)| now >= from)
+    }
+
+    pub fn wal_source_observed(&mut self, server: &RunningServer, at: Instant) {
+        const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(10);
+        let Some(end) = server.position().filter(|_| server.timeline.is_some()) else {
+            return;
+        };
+        self.wal_gap
+            .take_if(|(timeline, gap, _)| *timeline != server.timeline || end > *gap);
+        if server.wal_removed {
+            let from = if server.restore_command {
+                at + ARCHIVE_TIMEOUT
+            } else {
+                at
+            };
+            self.wal_gap.get_or_insert((server.timeline, end, from));
+        }
     }
 
     /// When the server's WAL position last changed.

@@ -133,6 +133,7 @@ impl View {
 
     fn server_serves(&mut self, running: &RunningServer, at: Instant) {
         self.server.serves(running);
+        self.server.wal_source_observed(running, at);
         if !running.in_recovery {
             self.history.local_primary_seen();
             if self.leads(at) {
