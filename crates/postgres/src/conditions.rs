@@ -102,6 +102,19 @@ conditions! {
         remedy: "make the script executable for the agent's user, or correct postgresql.pre_promote",
         impairs_primary: true,
     }
+    /// A database's oldest transaction or multixact ID is over a billion IDs old, although vacuum
+    /// should have frozen it.
+    WRAPAROUND_APPROACHING {
+        id: "wraparound_approaching",
+        severity: Warning,
+        remedy: "release what holds back vacuum, then run VACUUM in that database",
+    }
+    /// PostgreSQL refuses writes to prevent a wraparound, or will within 45 million IDs.
+    WRAPAROUND_IMMINENT {
+        id: "wraparound_imminent",
+        severity: Critical,
+        remedy: "release what holds back vacuum, then run VACUUM in that database",
+    }
     /// The agent cannot find the end of the local WAL, so the member is not a failover candidate.
     WAL_END_UNKNOWN {
         id: "wal_end_unknown",

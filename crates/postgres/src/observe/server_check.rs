@@ -1,4 +1,4 @@
-//! Finds problems of a running server that only a role change, a restart or a restore would expose.
+//! Finds problems of a running server before a role change, a restart or a wraparound exposes them.
 //!
 //! The check reads catalogs and files. It attempts no connection or statement that is expected to
 //! fail, because PostgreSQL would log each attempt. In doubt it reports nothing.
@@ -6,10 +6,11 @@
 mod access_rules;
 mod passwords;
 mod plugins;
+mod wraparound;
 
 use crate::conditions::{
     ARCHIVE_COMMAND_FAILING, FILE_INVALID, OUTPUT_PLUGIN_UNAVAILABLE, PASSWORD_INVALID,
-    PRE_PROMOTE_UNUSABLE, REPLICATION_NOT_ALLOWED,
+    PRE_PROMOTE_UNUSABLE, REPLICATION_NOT_ALLOWED, WRAPAROUND_APPROACHING, WRAPAROUND_IMMINENT,
 };
 use crate::config_files::cache_file;
 use crate::server::Postgres;
@@ -37,13 +38,15 @@ const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(4);
 /// Keeps the check out of the way of a start, a promotion or a series of reloads.
 const SETTLING_TIME: Duration = Duration::from_secs(2);
 
-static KINDS: [&Kind; 6] = [
+static KINDS: [&Kind; 8] = [
     &ARCHIVE_COMMAND_FAILING,
     &FILE_INVALID,
     &OUTPUT_PLUGIN_UNAVAILABLE,
     &PASSWORD_INVALID,
     &PRE_PROMOTE_UNUSABLE,
     &REPLICATION_NOT_ALLOWED,
+    &WRAPAROUND_APPROACHING,
+    &WRAPAROUND_IMMINENT,
 ];
 
 /// Checks the server in the background: periodically, and after a reload or a role change.
@@ -185,7 +188,7 @@ async fn check(
     let rewind = options.rewind.as_ref().unwrap_or(&options.superuser);
     let roles = [&options.replication, rewind].map(|it| options.user_of(it));
     let facts = server_facts::read(&session, &roles).await?;
-    let mut problems = Vec::new();
+    let mut problems = wraparound::check(&session).await?;
     if let Some(facts) = &facts {
         if parameters.loaded_at != facts.loaded_at {
             parameters.errors = queries::refused_settings(&session).await?;
