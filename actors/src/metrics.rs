@@ -123,6 +123,7 @@ mod tests {
             schedule: None,
             site: None,
             primary_is_down: false,
+            allow_unfit: false,
         });
         let cluster = Arc::new(Cluster {
             leader,

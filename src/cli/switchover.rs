@@ -37,6 +37,9 @@ pub struct SwitchoverArguments {
     /// has a time zone).
     #[arg(long, value_name = "TIME")]
     scheduled: Option<String>,
+    /// Accept a candidate whose host lacks a library or has another collation version.
+    #[arg(long)]
+    allow_unfit: bool,
     /// Do not prompt for confirmation.
     #[arg(long)]
     force: bool,
@@ -72,6 +75,7 @@ struct Plan<'a> {
     /// The site to which the candidates are limited.
     site: Option<String>,
     at: Option<Moment>,
+    allow_unfit: bool,
     primary_is_down: bool,
     session: &'a Session<'a>,
 }
@@ -103,6 +107,7 @@ pub async fn switchover(session: &Session<'_>, arguments: &SwitchoverArguments) 
             session.console.prompt(&text, Some("now")).await?
         }
     };
+    plan.allow_unfit = arguments.allow_unfit;
     plan.at = schedule::parse(&text, &TimeZone::system())?;
     if plan.at.is_some() && paused(&plan.cluster) {
         bail!("Can't schedule switchover in the paused state");
@@ -141,6 +146,7 @@ async fn begin<'a>(
         site: None,
         at: None,
         primary_is_down: false,
+        allow_unfit: false,
         session,
     })
 }
@@ -383,6 +389,7 @@ impl Plan<'_> {
             site: self.requested_site(),
             scheduled_at: self.at.as_ref().map(|at| at.text.clone()),
             primary_is_down: self.primary_is_down.then_some(true),
+            allow_unfit: self.allow_unfit.then_some(true),
         };
         let wait = settings_of(&self.cluster).leader_change_timeout(self.leader.is_none());
         let path = format!("/{}", self.action);
@@ -514,6 +521,7 @@ impl Plan<'_> {
             site: self.requested_site(),
             schedule: self.at.as_ref().map(Moment::schedule),
             primary_is_down: self.primary_is_down,
+            allow_unfit: self.allow_unfit,
         };
         let guard = RevisionGuard::At(self.cluster.failover.as_ref().map(|key| key.mod_revision));
         let written =

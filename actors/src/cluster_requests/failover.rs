@@ -108,6 +108,7 @@ fn key_of(request: &RequestFailover) -> FailoverKey {
         candidate: request.candidate.clone(),
         site: request.site.clone(),
         primary_is_down: request.primary_is_down,
+        allow_unfit: request.allow_unfit,
         schedule: request.scheduled_at.clone().map(|moment| Schedule::At {
             at: moment.at,
             text: moment.text,
@@ -131,9 +132,14 @@ fn candidates<'a>(
     }
     if let Some(name) = &request.candidate {
         if !synchronous(name) {
+            let defects = cluster.new_defects(name).join(", ");
+            let hint = format!(
+                "another standby is preferred, because the host of {name} has defects ({defects})"
+            );
+            let text = err!("candidate name does not match with sync_standby");
             return Err(Reply::new(
                 412,
-                "candidate name does not match with sync_standby",
+                text.with_hints((!defects.is_empty()).then_some(hint)),
             ));
         }
         let candidate = cluster
@@ -355,6 +361,7 @@ mod tests {
                 scheduled_at: None,
                 site: None,
                 primary_is_down: false,
+                allow_unfit: false,
             };
             let cluster = cluster(Some("a"), members);
             let found = candidates(&request, &cluster, &Settings::default());
@@ -367,6 +374,7 @@ mod tests {
             scheduled_at: None,
             site: None,
             primary_is_down: false,
+            allow_unfit: false,
         };
         let leaderless = candidates(
             &request,
@@ -434,6 +442,7 @@ mod tests {
                 scheduled_at: None,
                 site: None,
                 primary_is_down: false,
+                allow_unfit: false,
             };
             let active = Cluster {
                 sync: key(Some("a")),
@@ -504,6 +513,7 @@ mod tests {
                 scheduled_at: None,
                 site: None,
                 primary_is_down: false,
+                allow_unfit: false,
             };
             let report = PeerReport {
                 name: "b".into(),

@@ -250,6 +250,7 @@ fn switchover(candidate: Option<&str>) -> RequestFailover {
         scheduled_at: None,
         site: None,
         primary_is_down: false,
+        allow_unfit: false,
     }
 }
 
@@ -261,6 +262,7 @@ fn failover(candidate: &str) -> RequestFailover {
         scheduled_at: None,
         site: None,
         primary_is_down: false,
+        allow_unfit: false,
     }
 }
 
@@ -444,6 +446,7 @@ async fn a_switchover_can_be_scheduled_and_cancelled() {
             schedule: None,
             site: None,
             primary_is_down: false,
+            allow_unfit: false,
         })
     });
     assert_eq!(
@@ -478,6 +481,7 @@ async fn a_fresh_read_takes_precedence_over_the_published_status() {
         schedule,
         site: None,
         primary_is_down: false,
+        allow_unfit: false,
     };
     let config = Some(ConfigKey {
         mod_revision: Revision::new(301),

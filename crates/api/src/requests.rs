@@ -23,6 +23,8 @@ document! {
         scheduled_at?: Option<String>,
         /// For a failover: states that the former primary is not running, if that cannot be proved.
         primary_is_down?: Option<bool>,
+        /// For a switchover: accepts a candidate whose host lacks what the databases need.
+        allow_unfit?: Option<bool>,
     }
 
     pub struct RestartRequest {

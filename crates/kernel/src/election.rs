@@ -12,6 +12,7 @@ pub mod ballot;
 mod catch_up;
 pub mod copies;
 pub mod former_primary;
+mod hosts;
 pub mod race;
 pub mod ranking;
 #[cfg(test)]

@@ -12,4 +12,5 @@ pub mod sites;
 pub mod slow_recovery;
 pub mod stale_data;
 pub mod step_down;
+mod successor_host;
 pub mod switchover;

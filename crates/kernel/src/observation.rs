@@ -139,6 +139,7 @@ pub enum Observation {
     VirtualIps(Vec<IpAddr>),
     /// The state of the backup repository. It is only published.
     BackupReported(pgherd_types::BackupReport),
+    HostChecked(pgherd_types::HostReport),
     /// The record of the major upgrade in the state directory, after a step or a task.
     UpgradeRecorded(UpgradeRecord),
     /// The result of [`crate::Command::RunTask`].

@@ -102,6 +102,8 @@ pub enum Reason {
     LookingForSuccessor,
     /// A switchover is waiting for the candidate to replay the WAL from before the request.
     AwaitingReplay,
+    /// Before a switchover, the leader waits for the members to check their hosts.
+    AwaitingHostCheck,
     /// The leader is demoting itself for a switchover, a manual failover, or a failover from a
     /// failed disk.
     HandingOver { kind: HandoverKind },

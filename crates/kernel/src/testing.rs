@@ -265,6 +265,17 @@ impl Case {
         change(&mut self.cluster.members.get_mut(&name.into()).unwrap().doc);
         self
     }
+    pub fn with_defect(self, members: &[&str]) -> Self {
+        members.iter().fold(self, |case, name| {
+            case.with_member(name, |doc| {
+                doc.host
+                    .get_or_insert_default()
+                    .defects
+                    .insert("library x".into());
+            })
+        })
+    }
+
     pub fn with_view(mut self, change: impl FnOnce(&mut View)) -> Self {
         change(&mut self.view);
         self
@@ -419,6 +430,7 @@ pub fn with_request(case: Case, leader: Option<&str>, candidate: Option<&str>) -
         schedule: None,
         site: None,
         primary_is_down: false,
+        allow_unfit: false,
     };
     case.with_cluster(|c| c.failover = Some(key))
 }

@@ -335,6 +335,7 @@ fn requests() -> Vec<Option<FailoverKey>> {
             schedule: None,
             site: None,
             primary_is_down: false,
+            allow_unfit: false,
         })
     };
     let mut requests = vec![None, key(Some(LOST), None)];

@@ -182,6 +182,7 @@ fn failover() -> impl Strategy<Value = FailoverKey> {
             schedule,
             site: None,
             primary_is_down: false,
+            allow_unfit: false,
         }
     })
 }

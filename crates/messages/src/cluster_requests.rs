@@ -45,6 +45,8 @@ pub struct RequestFailover {
     pub scheduled_at: Option<Moment>,
     /// The operator states that the former primary is not running.
     pub primary_is_down: bool,
+    /// The operator accepts the defects of the candidate's host.
+    pub allow_unfit: bool,
 }
 
 /// Cancels the scheduled switchover.

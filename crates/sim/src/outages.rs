@@ -201,6 +201,7 @@ impl World {
             site: None,
             primary_is_down: needs_statement
                 && self.setup.injected != Some(InjectedBug::DownStatementIgnored),
+            allow_unfit: false,
         };
         self.etcd
             .write_for_operator(|cluster| cluster.failover = Some(request));

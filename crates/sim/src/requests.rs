@@ -59,6 +59,7 @@ impl World {
             schedule: None,
             site: None,
             primary_is_down: false,
+            allow_unfit: false,
         };
         self.etcd
             .write_for_operator(|cluster| cluster.failover = Some(request));

@@ -30,6 +30,8 @@ pub struct FailoverKey {
     pub schedule: Option<Schedule>,
     /// The operator states that the former primary is not running.
     pub primary_is_down: bool,
+    /// The operator accepts the defects of the candidate's host.
+    pub allow_unfit: bool,
 }
 
 impl FailoverKey {

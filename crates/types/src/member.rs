@@ -190,6 +190,8 @@ pub struct MemberDoc {
     pub conditions: Vec<crate::Condition>,
     /// pgherd extension: the local settings that must agree between members, by key.
     pub shared_settings: BTreeMap<String, String>,
+    /// pgherd extension: the last check of the host.
+    pub host: Option<crate::HostReport>,
     /// pgherd extension: an upper bound on the member's minimum etcd latency, in milliseconds.
     pub etcd_ms: Option<u64>,
     /// pgherd extension, during a clone or rewind.

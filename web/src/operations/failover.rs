@@ -54,11 +54,13 @@ pub fn read(
             "Switchover target and source are the same",
         ));
     }
-    let primary_is_down = match fields.get("primary_is_down") {
-        None | Some(Value::Null) => false,
-        Some(Value::Bool(stated)) => *stated && leader.is_none(),
-        Some(_) => return Err(body::bad("primary_is_down: must be true or false")),
+    let flag = |name: &str| match fields.get(name) {
+        None | Some(Value::Null) => Ok(false),
+        Some(Value::Bool(is_set)) => Ok(*is_set),
+        Some(_) => Err(body::bad(format!("{name}: must be true or false"))),
     };
+    let primary_is_down = flag("primary_is_down")? && leader.is_none();
+    let allow_unfit = flag("allow_unfit")? && leader.is_some();
     // a failover that names the leader is a switchover
     let action = if leader.is_some() {
         "switchover"
@@ -72,6 +74,7 @@ pub fn read(
         site,
         scheduled_at,
         primary_is_down,
+        allow_unfit,
     })
 }
 
@@ -227,6 +230,7 @@ mod tests {
                 scheduled_at,
                 site: None,
                 primary_is_down: false,
+                allow_unfit: false,
             };
         let later = Moment {
             at: WallTime(NOW.0 + 12 * 3_600_000),

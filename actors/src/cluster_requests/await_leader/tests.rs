@@ -16,6 +16,7 @@ fn key(mod_revision: i64, leader: Option<&str>, candidate: Option<&str>) -> Fail
         schedule: None,
         site: None,
         primary_is_down: false,
+        allow_unfit: false,
     }
 }
 
@@ -61,6 +62,7 @@ fn awaited(action: &'static str, candidate: Option<&str>) -> Awaited {
         scheduled_at: None,
         site: None,
         primary_is_down: false,
+        allow_unfit: false,
     };
     let asked = FailoverKey {
         leader: request.leader.clone(),

@@ -248,6 +248,7 @@ fn the_dcs_members_and_keys() {
             schedule: None,
             site: None,
             primary_is_down: false,
+            allow_unfit: false,
         });
     });
     let happened = events_of([usual(0), asked, usual(20)]);

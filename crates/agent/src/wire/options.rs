@@ -52,6 +52,7 @@ pub fn me(settings: &NodeSettings, fingerprint: Option<String>, upgrade: Upgrade
             .filter(|ip| ip.role == AddressRole::Replica)
             .map(|ip| ip.address)
             .collect(),
+        host: None,
     }
 }
 

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// Repeats the candidate, because on Kubernetes the field outlasts a write by Patroni.
 const PRIMARY_IS_DOWN: &str = "pgherd_primary_is_down";
+/// Repeats the leader, for the same reason.
+const ALLOW_UNFIT: &str = "pgherd_allow_unfit";
 
 /// Accepts an object and the legacy text format `from:to`. Any other value is treated as no
 /// request.
@@ -25,7 +27,9 @@ pub(super) fn failover(value: &[u8], mod_revision: Revision, faults: &mut Faults
             let candidate = member_name_field(&fields, "member", faults);
             let stated_for = member_name_field(&fields, PRIMARY_IS_DOWN, faults);
             let primary_is_down = candidate.is_some() && stated_for == candidate;
+            let allowed_for = member_name_field(&fields, ALLOW_UNFIT, faults);
             FailoverKey {
+                allow_unfit: leader.is_some() && allowed_for == leader,
                 leader,
                 site: super::site(&fields, "site").filter(|_| candidate.is_none()),
                 candidate,
@@ -128,6 +132,9 @@ pub fn encode_failover(request: &FailoverKey) -> Vec<u8> {
     let mut fields = Map::new();
     if let Some(leader) = &request.leader {
         fields.insert("leader".into(), leader.as_str().into());
+        if request.allow_unfit {
+            fields.insert(ALLOW_UNFIT.into(), leader.as_str().into());
+        }
     }
     if let Some(candidate) = &request.candidate {
         fields.insert("member".into(), candidate.as_str().into());

@@ -149,6 +149,7 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
             document.or_default("pgherd_backup"),
         ),
         shared_settings: document.or_default("pgherd_shared_settings"),
+        host: document.or_default("pgherd_host"),
         etcd_ms: document.or_default("pgherd_etcd_ms"),
         progress: document.or_default("pgherd_progress"),
         standbys: document.or_default("pgherd_standbys"),
@@ -298,6 +299,7 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
     put("pgherd_replay_held_up", flag(doc.replay_held_up));
     put("pgherd_ineligible", json!(doc.ineligible));
     put("pgherd_dcs_rollback", json!(doc.dcs_rollback));
+    put("pgherd_host", json!(doc.host));
     put("pgherd_etcd_ms", json!(doc.etcd_ms));
     put("pgherd_progress", json!(doc.progress));
     put("pgherd_standbys", unless_empty(json!(doc.standbys)));

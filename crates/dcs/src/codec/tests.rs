@@ -120,6 +120,7 @@ fn full_member() -> MemberDoc {
             ..Default::default()
         }),
         site: None,
+        host: None,
     }
 }
 
@@ -472,6 +473,7 @@ fn a_request_for_a_switchover_in_every_form() {
         schedule: None,
         site: None,
         primary_is_down: false,
+        allow_unfit: false,
     };
     for (value, wanted) in [
         (r#"{"leader":"a","member":"b"}"#, request("a", "b")),

@@ -24,7 +24,13 @@ const VERBATIM: [(&str, Id, &str); 8] = [
 /// The other keys are JSON objects with one annotation for each field.
 const STATUS_FIELDS: [&str; 4] = ["optime", "slots", "retain_slots", "current_site"];
 const SYNC_FIELDS: [&str; 3] = ["leader", "quorum", "sync_standby"];
-const FAILOVER_FIELDS: [&str; 4] = ["leader", "member", "scheduled_at", "pgherd_primary_is_down"];
+const FAILOVER_FIELDS: [&str; 5] = [
+    "leader",
+    "member",
+    "scheduled_at",
+    "pgherd_primary_is_down",
+    "pgherd_allow_unfit",
+];
 /// The fields of `status` that Patroni does not know.
 const OWN_STATUS: &str = "pgherdStatus";
 /// By key, the revision of pgherd's last write and the digest of the value.

@@ -319,7 +319,7 @@ impl Candidate<'_> {
     /// Election backoff: briefly defers to another voter that also suspects the leader and would
     /// win a regular election. That is the case if the other voter is the switchover candidate, is
     /// in the preferred site or has a higher `failover_priority`, or if only this node lacks safe
-    /// logical slots.
+    /// logical slots. The defects of the hosts take precedence over all but the first.
     fn defers_to_peer(&self) -> bool {
         let (view, cluster) = (self.view, self.cluster);
         let lacks_slots = Slots::of(view, self.at.mono).lacks_any();
@@ -342,11 +342,18 @@ impl Candidate<'_> {
             return false;
         }
         let is_in_site = is_in_preferred_site(view, request, &view.me.name);
-        let ours = (!lacks_slots, is_in_site, Some(view.me.tags.priority()));
+        let fitness = |name: &MemberName| core::cmp::Reverse(cluster.defect_count(name));
+        let ours = (
+            fitness(&view.me.name),
+            !lacks_slots,
+            is_in_site,
+            Some(view.me.tags.priority()),
+        );
         let has_precedence = |name: &MemberName, has_slots: bool| {
             let member = cluster.members.get(name);
             let priority = member.map(|member| member.doc.tags.priority());
             let theirs = (
+                fitness(name),
                 has_slots,
                 is_in_preferred_site(view, request, name),
                 priority,
@@ -370,6 +377,8 @@ impl Candidate<'_> {
         (ours.timeline, ours.position()) == (vote.timeline, Some(vote.position))
             && peer.replay_lsn.unwrap_or_default().ahead_of(ours.replayed) > REPLAY_LEAD_MIN_BYTES
             && peer.is_eligible()
+            && self.cluster.defect_count(vote.voter.member())
+                <= self.cluster.defect_count(&view.me.name)
             && (&peer.site, peer.tags.priority()) == (&view.me.site, view.me.tags.priority())
             && !view
                 .early

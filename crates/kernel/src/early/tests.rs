@@ -430,6 +430,7 @@ fn a_voter_briefly_defers_to_a_preferred_voter() {
             schedule: None,
             site: None,
             primary_is_down: false,
+            allow_unfit: false,
         });
     };
     let changes: [fn(&mut Cluster); 2] = [has_priority, is_candidate];

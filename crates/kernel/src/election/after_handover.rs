@@ -80,6 +80,7 @@ mod tests {
             schedule: None,
             site: None,
             primary_is_down: false,
+            allow_unfit: false,
         };
         replica().unlocked().with_cluster(|c| {
             c.failover = Some(key);

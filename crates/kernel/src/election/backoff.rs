@@ -140,6 +140,10 @@ impl ElectionBackoff<'_> {
             Ordering::Less => return None,
             Ordering::Equal => {}
         }
+        let cluster = self.view.cluster.get()?;
+        if cluster.defect_count(peer) > cluster.defect_count(me) {
+            return None;
+        }
         let (theirs, ours) = (status.priority, self.view.me.tags.priority());
         let by_site = is_in_preferred_site(self.view, self.request, peer)
             .cmp(&is_in_preferred_site(self.view, self.request, me));

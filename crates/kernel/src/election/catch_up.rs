@@ -1,5 +1,6 @@
 //! An election can require WAL that only an ineligible member has: for a quorum, or after a rollback
-//! of the DCS. The best candidate then streams it from that member, and wins afterwards.
+//! of the DCS. The best candidate then streams it from that member, and wins afterwards. It also catches
+//! up from a member whose host has more defects.
 
 use crate::View;
 use crate::eligibility::facts::Facts;
@@ -24,7 +25,8 @@ pub(super) fn source(
         }
         let facts = Facts::reported(&view.settings, cluster, name, status);
         let is_barred = status.candidacy == Candidacy::Barred || facts.is_barred();
-        if status.is_primary || status.timeline != ours.0 || !is_barred {
+        let waits = cluster.defect_count(name) > cluster.defect_count(&view.me.name);
+        if status.is_primary || status.timeline != ours.0 || !(is_barred || waits) {
             return None;
         }
         best = best.max(facts.votes().then_some((status.position, name)));

@@ -20,6 +20,7 @@
 //! With `primary_race_backoff`, a standby that is still receiving WAL waits for up to that time,
 //! because the old primary may be alive.
 
+use super::hosts;
 use crate::election::ranking::{Rank, rank, recent_candidacy};
 use crate::election::{
     after_handover, after_rollback, backoff, ballot, catch_up, copies, unreadable,
@@ -254,6 +255,16 @@ impl Election<'_> {
     /// after responding, so it is probed again, and this node defers only until the election
     /// backoff ends.
     fn acquire_or_defer(&self, reports: &[PeerReport]) -> Verdict {
+        let waits_until = self.lost_at + hosts::CATCH_UP_TIMEOUT;
+        if self.now < waits_until
+            && let Some(better) =
+                hosts::better_candidate(self.view, self.cluster, self.request, reports)
+        {
+            let to = better.clone();
+            return self
+                .retry(Reason::DeferringToPeer { to })
+                .again_by(waits_until);
+        }
         let is_endless = planted!(self.view, EndlessElectionBackoff);
         let backoff_ends_at = self.lost_at
             + if is_endless {

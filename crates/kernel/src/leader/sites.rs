@@ -64,6 +64,7 @@ pub fn return_after_failover(view: &View, cluster: &Cluster, now: Instant) -> Op
             && doc.timeline == Some(failover.timeline)
             && doc.is_streaming()
             && doc.is_eligible()
+            && cluster.new_defects(&member.name).is_empty()
             && !doc.failsafe_hold
             && is_synchronous(&view.settings, cluster, &member.name)
     };

@@ -17,6 +17,7 @@
 //! than 1.5 times `loop_wait` is discarded. A failed request is removed rather than retried, so
 //! that the cluster does not switch over unexpectedly later.
 
+use super::successor_host;
 use crate::leader::candidates::{CandidateCriteria, CandidateSearch, find, probe_again};
 use crate::leader::sites;
 use crate::leader::step_down::begin_handover;
@@ -101,6 +102,10 @@ pub fn requested(
         let verdict = probe_again(view, cluster, wanted, PROBE_INTERVAL, reason, at);
         return Some(verdict);
     }
+    let found = match successor_host::require(view, cluster, key, found, at) {
+        Ok(found) => found,
+        Err(cause) => return Some(clear(view, key, cause, at)),
+    };
     match found {
         CandidateSearch::Probing(step) => Some(*step),
         CandidateSearch::Able(able) if !running.in_recovery && awaits_replay(view, key, &able) => {

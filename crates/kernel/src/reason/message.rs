@@ -171,6 +171,9 @@ impl Reason {
             Self::AwaitingSwitchover { me } => {
                 err!("no action. I am ({me}), the leader with the lock; a switchover is scheduled")
             }
+            Self::AwaitingHostCheck => {
+                err!("waiting for the members to check their hosts before the switchover")
+            }
             Self::AwaitingReplay => {
                 err!("waiting for the candidate to replay its WAL before the switchover")
             }

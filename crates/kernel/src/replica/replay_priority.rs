@@ -75,7 +75,10 @@ fn is_switchover_candidate(view: &View, cluster: &Cluster, now: Instant) -> bool
 fn must_connect(view: &View, cluster: &Cluster, standby: &RunningServer, now: Instant) -> bool {
     let Some(primary) = cluster.running_primary() else {
         // A candidate may have to catch up from an ineligible member.
-        let mut ineligible = cluster.members.values().filter(|it| !it.doc.is_eligible());
+        let mut ineligible = cluster
+            .members
+            .values()
+            .filter(|it| !it.doc.is_eligible() || cluster.defect_count(&it.name) > 0);
         return cluster.leader.is_none()
             && view.me.tags.allows_promotion()
             && ineligible.any(|it| {

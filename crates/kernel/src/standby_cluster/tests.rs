@@ -296,6 +296,7 @@ fn a_switchover_needs_no_shutdown() {
             schedule: None,
             site: None,
             primary_is_down: false,
+            allow_unfit: false,
         };
         follows_remote(standby(replica().locked())).with_cluster(|c| c.failover = Some(key))
     };

@@ -86,6 +86,8 @@ pub struct Me {
     pub backup: Option<BackupReport>,
     /// Only published in the member key.
     pub conditions: Vec<Condition>,
+    /// Decisions use the published copy, so that all members rank by the same facts.
+    pub host: Option<pgherd_types::HostReport>,
     /// The local settings that must agree between members. Only published in the member key.
     pub shared_settings: alloc::collections::BTreeMap<String, String>,
 }

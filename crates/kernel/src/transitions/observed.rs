@@ -146,6 +146,7 @@ impl View {
             Observation::WatchdogFailed(failed) => self.watchdog_failed = failed,
             Observation::Disks(found) => self.disks_observed(found, now),
             Observation::VirtualIps(addresses) => self.virtual_ips = addresses,
+            Observation::HostChecked(report) => self.me.host = Some(report),
             Observation::BackupReported(report) => self.me.backup = Some(report),
             Observation::UpgradeRecorded(record) => self.me.upgrade = record,
             Observation::TaskEnded(end) => self.cluster_operation.task_ended(end, now),

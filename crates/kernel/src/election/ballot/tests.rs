@@ -164,6 +164,7 @@ fn a_switchover_requires_a_synchronous_standby_but_a_manual_failover_does_not() 
             schedule: None,
             site: None,
             primary_is_down: false,
+            allow_unfit: false,
         };
         responses(lost(sync, 0, &["c"]), responded(10)).with_cluster(|c| c.failover = Some(manual))
     };
@@ -191,6 +192,7 @@ fn leader_with_request(
         schedule: None,
         site: None,
         primary_is_down: false,
+        allow_unfit: false,
     };
     let case = key(mode(primary(), sync), "a", quorum, standbys)
         .with_cluster(|c| c.failover = Some(manual));

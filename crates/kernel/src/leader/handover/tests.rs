@@ -23,6 +23,7 @@ fn with_request(
             schedule,
             site: None,
             primary_is_down: false,
+            allow_unfit: false,
         })
     })
 }

@@ -1,0 +1,73 @@
+//! A member whose host has defects ranks last, but keeps its WAL position: it waits while a better
+//! member catches up from it, so that the preference loses no commit even without a `sync` key.
+
+use super::ranking::counts;
+use crate::View;
+use core::time::Duration;
+use pgherd_types::{Candidacy, Cluster, FailoverKey, MemberName, PeerReport, PeerResponse};
+
+/// How long after the loss of the leader a better member may take to acquire the lock.
+pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A candidate whose host has fewer defects, unless an operator has chosen this node.
+pub(super) fn better_candidate<'r>(
+    view: &View,
+    cluster: &Cluster,
+    request: Option<&FailoverKey>,
+    reports: &'r [PeerReport],
+) -> Option<&'r MemberName> {
+    let (me, timeline) = (&view.me.name, view.serving()?.timeline);
+    let is_better = |PeerReport { name, response }: &&PeerReport| {
+        let PeerResponse::Status(peer) = response else {
+            return false;
+        };
+        cluster.defect_count(name) < cluster.defect_count(me)
+            && counts(peer)
+            && peer.candidacy == Candidacy::Runs
+            && peer.timeline == timeline
+            && request.is_none_or(|it| {
+                it.leader.as_ref() != Some(name) && it.candidate.as_ref() != Some(me)
+            })
+    };
+    reports.iter().find(is_better).map(|it| &it.name)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::*;
+    use pgherd_types::{PeerResponse, PeerStatus};
+
+    fn election(unfit: &[&str], c: PeerResponse) -> Case {
+        replica()
+            .unlocked()
+            .with_defect(unfit)
+            .peers(vec![("b", silent()), ("c", c)])
+    }
+
+    #[test]
+    fn an_unfit_member_waits_only_for_a_better_one() {
+        check(election(&["a"], responded(900)), "Hold", "GivesWay");
+        check(
+            election(&["a", "c"], responded(900)),
+            "Acquire",
+            "Acquiring",
+        );
+        check(election(&["a"], silent()), "Acquire", "Acquiring");
+        let chosen = with_request(election(&["a"], responded(900)), Some("b"), Some("a"));
+        check(chosen, "Acquire", "Acquiring");
+    }
+
+    #[test]
+    fn the_better_member_catches_up_and_then_overrules_the_priority() {
+        check(
+            election(&["c"], responded(1001)),
+            "Start Follow",
+            "CatchingUp",
+        );
+        let preferred = PeerResponse::Status(PeerStatus {
+            priority: 9,
+            ..said(1000)
+        });
+        check(election(&["c"], preferred), "Acquire", "Acquiring");
+    }
+}

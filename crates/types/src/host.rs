@@ -1,0 +1,41 @@
+//! What the databases need from a member's host, apart from WAL.
+
+use crate::{Cluster, MemberName, Revision};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// `pgherd_host` in the member key.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostReport {
+    /// The libraries, collations and dictionaries that fail here. Members compare these names.
+    pub defects: BTreeSet<String>,
+    /// The parameters that affect applications and do not have their default value.
+    pub parameters: BTreeMap<String, String>,
+    /// The names in PostgreSQL's certificate. `true` marks one that is not specific to this host.
+    pub certificate_names: BTreeMap<String, bool>,
+    /// Some of a primary's unlogged tables.
+    pub unlogged_tables: Vec<String>,
+    /// The revision of the last switchover request that preceded the check.
+    pub checked_for: Option<Revision>,
+}
+
+impl Cluster {
+    pub fn host_of(&self, member: &MemberName) -> Option<&HostReport> {
+        self.doc_of(member)?.host.as_ref()
+    }
+
+    /// A member that reports nothing has no known defect.
+    pub fn defect_count(&self, member: &MemberName) -> usize {
+        self.host_of(member).map_or(0, |it| it.defects.len())
+    }
+
+    /// The defects that a leader change to this member would introduce.
+    pub fn new_defects(&self, member: &MemberName) -> Vec<&str> {
+        let leader = self.leader.as_ref().and_then(|it| self.host_of(&it.name));
+        let own = self.host_of(member).into_iter().flat_map(|it| &it.defects);
+        own.filter(|it| leader.is_none_or(|leader| !leader.defects.contains(*it)))
+            .map(String::as_str)
+            .collect()
+    }
+}
