@@ -221,6 +221,13 @@ impl Coordinator {
         if let Observation::Cluster { cluster, .. } = fact {
             self.peers.remember(cluster);
             crate::shared_settings::check(&self.kernel.me().name, cluster);
+            crate::host_comparison::check(&self.kernel.me().name, cluster);
+            if let Some(request) = cluster.manual().filter(|it| it.schedule.is_none()) {
+                mailbox::send(
+                    &self.links.monitor,
+                    MonitorCommand::CheckHost(request.mod_revision),
+                );
+            }
             self.shared_addresses.seen(cluster, &self.links.events);
         }
         match fact {
@@ -353,6 +360,7 @@ facts! {
     ClusterObserved => |m| Observation::Cluster { cluster: m.cluster, read_at: m.read_at };
     DcsLost => |m| Observation::DcsLost { since: m.since };
     PostgresPromoted => |m| Observation::Promoted(m.0);
+    HostChecked => |m| Observation::HostChecked(m.0);
     BackupReported => |m| Observation::BackupReported(m.0);
     UpgradeRecorded => |m| Observation::UpgradeRecorded(m.0);
     OperationFinished => |m| Observation::OperationFinished { id: m.id, end: m.end };

@@ -34,6 +34,8 @@ mod disk_keeper;
 pub mod events;
 pub mod failsafe_record;
 pub mod fence_keeper;
+mod host_comparison;
+mod host_keeper;
 pub mod mailbox;
 mod member_survey;
 mod metrics;

@@ -1,11 +1,12 @@
 //! Observes PostgreSQL periodically, on request, and immediately when the postmaster, a walsender
 //! or the WAL receiver exits. One observation runs at a time; a request during it triggers another.
 
+use crate::host_keeper::{self, Trigger};
 use crate::mailbox;
 use crate::walsender_watch::{Change, WalsenderWatch};
 use actix::prelude::*;
 use pgherd_clock::{Cadence, boottime, sleep_until};
-use pgherd_messages::coordinator::PostgresObserved;
+use pgherd_messages::coordinator::{HostChecked, PostgresObserved};
 use pgherd_messages::postgres_monitor::MonitorCommand;
 use pgherd_postgres::{
     GapArchiver, Observation, Observer, ServerCheck, WAL_SEARCH_TIMEOUT, find_wal_end,
@@ -17,6 +18,7 @@ use pgherd_process::task::spawn_blocking;
 use pgherd_types::{DataDirectory, Error, PostgresState, RunningServer, Server, err};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// Interval while PostgreSQL does not run.
 const STOPPED_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,6 +41,7 @@ pub struct PostgresMonitor {
     walsenders: WalsenderWatch,
     gap_archiver: GapArchiver,
     server_check: ServerCheck,
+    host_trigger: watch::Sender<Trigger>,
     finding_wal_end: bool,
     hung: Option<SpawnHandle>,
     replay_unblocker: Option<SpawnHandle>,
@@ -69,6 +72,7 @@ impl PostgresMonitor {
             walsenders: WalsenderWatch::default(),
             gap_archiver: GapArchiver::default(),
             server_check: ServerCheck::default(),
+            host_trigger: watch::Sender::default(),
             finding_wal_end: false,
             hung: None,
             replay_unblocker: None,
@@ -79,6 +83,16 @@ impl PostgresMonitor {
     /// Lets the regular observations of a running server follow this cadence.
     pub fn in_cadence(self, cadence: Cadence) -> Self {
         Self { cadence, ..self }
+    }
+
+    /// Needs a running actix system.
+    pub fn with_host_check(self, checked: Recipient<HostChecked>) -> Self {
+        let (server, triggers) = (
+            self.observer.server().clone(),
+            self.host_trigger.subscribe(),
+        );
+        pgherd_process::task::spawn(host_keeper::keep(server, triggers, checked));
+        self
     }
 
     fn start_observation(&mut self, ctx: &mut Context<Self>) {
@@ -139,6 +153,10 @@ impl PostgresMonitor {
             self.gap_archiver.observed(self.observer.server(), running);
         }
         self.server_check.observed(self.observer.server(), &state);
+        let in_recovery = state.running().map(|it| it.in_recovery);
+        self.host_trigger.send_if_modified(|it| {
+            std::mem::replace(&mut it.in_recovery, in_recovery) != in_recovery
+        });
         self.schedule(&state, ctx);
         mailbox::send(&self.observed, PostgresObserved(Arc::new(state)));
         if std::mem::take(&mut self.observe_again) {
@@ -252,6 +270,10 @@ impl Handler<MonitorCommand> for PostgresMonitor {
     fn handle(&mut self, command: MonitorCommand, ctx: &mut Self::Context) {
         match command {
             MonitorCommand::ObserveNow => self.start_observation(ctx),
+            MonitorCommand::CheckHost(request) => {
+                self.host_trigger
+                    .send_if_modified(|it| it.request.replace(request) != Some(request));
+            }
             MonitorCommand::PrioritizeReplay(has_priority) => {
                 if let Some(task) = self.replay_unblocker.take() {
                     ctx.cancel_future(task);

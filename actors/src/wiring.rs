@@ -349,11 +349,14 @@ fn links(
     let (observed_by_monitor, observed_by_operator) = (to(&coordinator), to(&coordinator));
     let (finished, aligned) = (to(&coordinator), to(&coordinator));
     let (recorded, peers) = (to(&coordinator), parts.peers.clone());
+    let host_checked = to(&coordinator);
     let (promoted, sync_aligned) = (to(&coordinator), coordinator.recipient());
     let observer = Arc::new(Observer::new(server()));
     let (one, two, three, four) = (observer.clone(), observer, server(), server());
     let monitor = PostgresMonitor::start_in_arbiter(postgres_thread, move |_| {
-        PostgresMonitor::new(one, observed_by_monitor, loop_wait).in_cadence(cadence)
+        PostgresMonitor::new(one, observed_by_monitor, loop_wait)
+            .in_cadence(cadence)
+            .with_host_check(host_checked)
     });
     let (guarded, watchdog) = (
         parts.inherited.fence.guarded(),

@@ -6,11 +6,14 @@ use pgherd_conditions::Finding;
 use pgherd_messages::operation_progress::pauses_writes;
 use pgherd_node_config::DatabaseCredentials;
 use pgherd_postgres::conditions::PASSWORD_INVALID;
-use pgherd_postgres::{cached_config, check_server, state_dir_for};
+use pgherd_postgres::{cached_config, check_host, check_server, state_dir_for};
 use pgherd_sql_client::client::{ClientConnection, ClientLogin};
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Cluster, err};
+use std::time::Duration;
 use tokio_postgres::error::SqlState;
+
+const HOST_CHECK_BUDGET: Duration = Duration::from_secs(600);
 
 pub async fn check(node: &Node<'_>, cluster: Option<&Cluster>, report: &mut Report) {
     if cluster.is_some_and(pauses_writes) {
@@ -125,6 +128,16 @@ async fn check_own_server(node: &Node<'_>, cluster: Option<&Cluster>, report: &m
             Ok(findings) => findings,
             Err(cause) => return report.skip("conditions", cause),
         };
+        match check_host(&node.options, HOST_CHECK_BUDGET).await {
+            Ok(host) => {
+                findings.extend(host.findings);
+                let late = (!host.is_complete).then(|| err!("there are too many databases"));
+                for cause in host.failures.iter().chain(&late) {
+                    report.skip("databases", cause);
+                }
+            }
+            Err(cause) => report.skip("databases", cause),
+        }
         // What would impair a primary is only advice for a member that is never promoted.
         let may_lead = node.settings.tags.allows_promotion();
         findings.retain(|it| may_lead || !it.kind.impairs_primary);

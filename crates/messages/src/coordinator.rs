@@ -49,6 +49,10 @@ pub struct PostgresPromoted(pub Promotion);
 #[rtype(result = "()")]
 pub struct BackupReported(pub pgherd_types::BackupReport);
 
+#[derive(Message, Debug)]
+#[rtype(result = "()")]
+pub struct HostChecked(pub pgherd_types::HostReport);
+
 /// The record of the major upgrade, after a step or a task.
 #[derive(Message, Clone, Debug)]
 #[rtype(result = "()")]

@@ -11,6 +11,8 @@ pub enum MonitorCommand {
     ObserveNow,
     /// Begins or ceases to terminate the sessions that block WAL replay.
     PrioritizeReplay(bool),
+    /// Checks the host for the switchover request with this revision, unless that was done.
+    CheckHost(pgherd_types::Revision),
 
     /// Reads the end of WAL from another member's PostgreSQL.
     QueryStandby {

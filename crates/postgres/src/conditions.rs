@@ -115,6 +115,20 @@ conditions! {
         severity: Critical,
         remedy: "release what holds back vacuum, then run VACUUM in that database",
     }
+    /// A standby's host lacks a library, a locale or a dictionary that a database uses, or has
+    /// another collation version. The member is promoted only as a last resort.
+    HOST_UNFIT {
+        id: "host_unfit",
+        severity: Warning,
+        remedy: "install the same packages as on the primary; pgherd doctor there has the details",
+        impairs_primary: true,
+    }
+    /// The primary's host has such a defect, so queries fail or indexes can be corrupted.
+    PRIMARY_HOST_UNFIT {
+        id: "primary_host_unfit",
+        severity: Critical,
+        remedy: "install the missing package or rebuild the indexes; pgherd doctor there has the details",
+    }
     /// The agent cannot find the end of the local WAL, so the member is not a failover candidate.
     WAL_END_UNKNOWN {
         id: "wal_end_unknown",

@@ -2,6 +2,7 @@
 
 pub(crate) mod activity;
 pub(crate) mod catalog_lock;
+pub(crate) mod host_check;
 pub(crate) mod local_commits;
 pub(crate) mod monitoring_row;
 pub(crate) mod receiver;

@@ -17,6 +17,7 @@ pub mod ciphers;
 pub mod client;
 mod encrypted;
 pub mod fingerprint;
+mod host_names;
 pub mod identity;
 mod issuer;
 mod legacy;
@@ -33,6 +34,7 @@ mod verify_server;
 pub use client::{ClientFiles, ClientMaterial};
 
 pub use fingerprint::fingerprint_of;
+pub use host_names::host_names_in;
 pub use identity::{IdentityFiles, Password};
 pub use issuer::Issuer;
 pub use members::{MemberTls, Unnamed};

@@ -270,9 +270,7 @@ pub(super) async fn connect(
     database: &str,
     timeout: Duration,
 ) -> Result<Session, SqlError> {
-    let mut options = (*server.current()).clone();
-    database.clone_into(&mut options.database);
-    Session::open(&options, &own_address(server), timeout).await
+    Session::open_in(database, &server.current(), &own_address(server), timeout).await
 }
 
 /// The statement must return one JSON value.

@@ -12,6 +12,7 @@ use pgherd_postmaster::find_postmaster;
 use pgherd_process::task::spawn_blocking;
 use pgherd_types::{log_error, log_warning};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
@@ -50,6 +51,7 @@ async fn reload_and_reconnect(server: &Arc<Postgres>, when: Reload) -> Outcome<b
         server.monitoring.mark_outdated();
     }
     server.findings.check_requested.notify_one();
+    server.findings.reloads.fetch_add(1, Ordering::Relaxed);
     Ok(is_reloaded)
 }
 

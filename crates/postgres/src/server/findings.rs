@@ -33,6 +33,8 @@ pub(crate) struct Findings {
     pub archiving: Mutex<Option<Postmaster>>,
     /// Outdates the last result of `observe/server_check.rs`.
     pub check_requested: Notify,
+    /// Counts the reloads, each of which repeats the check of the host.
+    pub reloads: std::sync::atomic::AtomicU64,
 }
 
 /// When a standby stopped streaming from its upstream. See `observe/stream_failure.rs`.

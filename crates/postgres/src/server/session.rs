@@ -108,6 +108,37 @@ impl Session {
         }
     }
 
+    /// Like [`Self::open`], for another database.
+    pub async fn open_in(
+        database: &str,
+        options: &PostgresOptions,
+        address: &Address,
+        statement_timeout: Duration,
+    ) -> Result<Self, SqlError> {
+        let mut options = options.clone();
+        database.clone_into(&mut options.database);
+        Self::open(&options, address, statement_timeout).await
+    }
+
+    /// The first column of a short query.
+    pub async fn column(&self, query: &str) -> Result<Vec<String>, SqlError> {
+        let rows = self.rows(query, STATEMENT_TIMEOUT).await?;
+        Ok(rows
+            .iter()
+            .filter_map(|it| it.get(0))
+            .map(str::to_owned)
+            .collect())
+    }
+
+    /// The databases that applications can use. A session in a template would block its copying.
+    pub async fn databases(&self) -> Result<Vec<String>, SqlError> {
+        self.column(
+            "SELECT datname FROM pg_database \
+             WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2",
+        )
+        .await
+    }
+
     /// Connects as another role, which may not change what is recorded.
     pub async fn open_as(
         options: &PostgresOptions,

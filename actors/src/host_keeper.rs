@@ -1,0 +1,93 @@
+//! Repeats the check of the host: after a start or a promotion, after a change of packages or of
+//! the configuration, before a switchover, and periodically.
+
+use crate::mailbox;
+use actix::Recipient;
+use pgherd_clock::boottime;
+use pgherd_messages::coordinator::HostChecked;
+use pgherd_postgres::conditions::{HOST_UNFIT, PRIMARY_HOST_UNFIT};
+use pgherd_postgres::{HostCheck, Postgres};
+use pgherd_types::{HostReport, Revision};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+const FILE_POLL_INTERVAL: Duration = Duration::from_secs(5);
+const PASS_BUDGET: Duration = Duration::from_secs(2);
+const PASS_INTERVAL: Duration = Duration::from_secs(180);
+/// After a failure or a finding. A repair in SQL changes no watched file.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// Keeps a pass out of the way of a start or a promotion.
+const SETTLING_TIME: Duration = Duration::from_secs(1);
+
+#[derive(Copy, Clone, PartialEq, Eq, Default)]
+pub(crate) struct Trigger {
+    /// `None` unless the server accepts sessions.
+    pub in_recovery: Option<bool>,
+    /// The last switchover request.
+    pub request: Option<Revision>,
+}
+
+/// The last result stays in force while the server is down, or if a pass fails.
+pub(crate) async fn keep(
+    server: Arc<Postgres>,
+    mut triggers: watch::Receiver<Trigger>,
+    checked: Recipient<HostChecked>,
+) {
+    let (mut check, mut report) = (HostCheck::default(), None::<HostReport>);
+    let (mut seen, mut due_at) = (Trigger::default(), boottime());
+    let mut pause = FILE_POLL_INTERVAL;
+    while !matches!(timeout(pause, triggers.changed()).await, Ok(Err(_))) {
+        let previous = std::mem::replace(&mut seen, *triggers.borrow_and_update());
+        let is_requested = seen.request != previous.request;
+        if seen.in_recovery != previous.in_recovery && !is_requested {
+            (due_at, pause) = (boottime(), SETTLING_TIME);
+            continue;
+        }
+        pause = FILE_POLL_INTERVAL;
+        let published = report.clone();
+        if seen.in_recovery.is_some()
+            && (check.has_host_changed(&server).await || is_requested || boottime() >= due_at)
+        {
+            due_at = boottime() + pass(&mut check, &server, &mut report).await;
+        }
+        if let Some(report) = &mut report {
+            report.checked_for = seen.request;
+            if seen.in_recovery == Some(true) {
+                report.unlogged_tables.clear();
+            }
+            if Some(&*report) != published.as_ref() {
+                mailbox::send(&checked, HostChecked(report.clone()));
+            }
+        }
+    }
+}
+
+/// Returns the time until the next pass.
+async fn pass(
+    check: &mut HostCheck,
+    server: &Postgres,
+    report: &mut Option<HostReport>,
+) -> Duration {
+    let result = match check.pass(server, PASS_BUDGET).await {
+        Ok(result) => result,
+        Err(cause) => {
+            log::debug!("could not check the host: {cause}");
+            return RETRY_INTERVAL;
+        }
+    };
+    for failure in &result.failures {
+        log::debug!("could not check the host for {failure}");
+    }
+    for kind in [&HOST_UNFIT, &PRIMARY_HOST_UNFIT] {
+        let found = result.findings.iter().filter(|it| it.kind == kind);
+        kind.set_all(found.map(|it| (&it.subject, &it.error)));
+    }
+    *report = Some(result.report);
+    match (result.is_complete, result.findings.is_empty()) {
+        (false, _) => Duration::ZERO,
+        (true, false) => RETRY_INTERVAL,
+        (true, true) => PASS_INTERVAL,
+    }
+}

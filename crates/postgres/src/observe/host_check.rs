@@ -1,0 +1,202 @@
+//! Checks that this host can serve every database.
+//!
+//! One pass has a time budget, so that many databases stay cheap. It first visits one database for
+//! each distinct need, which finds any change of the host. The remaining time goes to the databases
+//! that were visited longest ago, which finds new needs.
+
+mod database;
+mod profile;
+
+use crate::conditions::{HOST_UNFIT, PRIMARY_HOST_UNFIT};
+use crate::config_files::cache_file;
+use crate::server::Postgres;
+use crate::server::session::{self, STATEMENT_TIMEOUT, Session};
+use crate::settings::options::PostgresOptions;
+use crate::settings::server_config::ServerConfig;
+use database::{Need, Scan};
+use pgherd_conditions::Finding;
+use pgherd_process::task::spawn_blocking;
+use pgherd_sql_client::error::SqlError;
+use pgherd_types::{Error, HostReport, err};
+use profile::Profile;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant, SystemTime};
+
+/// Every member reads every member key, so its lists are limited.
+const ITEMS_MAX: usize = 20;
+
+#[derive(Debug, Default)]
+pub struct HostCheck {
+    databases: BTreeMap<String, Visit>,
+    profile: Profile,
+    fatal: BTreeSet<Need>,
+    /// The number of reloads, and the modification times of the watched files.
+    stamp: (u64, Vec<Option<SystemTime>>),
+}
+
+#[derive(Debug, Default)]
+struct Visit {
+    at: Option<Instant>,
+    /// The last complete result.
+    scan: Scan,
+    failure: Option<SqlError>,
+}
+
+#[derive(Debug, Default)]
+pub struct HostResult {
+    pub report: HostReport,
+    pub findings: Vec<Finding>,
+    /// Why databases could not be checked.
+    pub failures: Vec<Error>,
+    /// Every database has been visited.
+    pub is_complete: bool,
+}
+
+/// Runs the agent's check in another process, which needs no running agent.
+pub async fn check_host(
+    options: &PostgresOptions,
+    budget: Duration,
+) -> Result<HostResult, SqlError> {
+    let config = cache_file::cached_config(options);
+    HostCheck::default().run(options, &config, budget).await
+}
+
+impl HostCheck {
+    /// Whether a package or the configuration may have changed since the last call.
+    pub async fn has_host_changed(&mut self, server: &Postgres) -> bool {
+        let paths = self.profile.watched.clone();
+        let read = move || {
+            paths
+                .iter()
+                .map(|it| it.metadata().ok()?.modified().ok())
+                .collect()
+        };
+        let stamp = (
+            server.findings.reloads.load(Ordering::Relaxed),
+            spawn_blocking(read).await.unwrap_or_default(),
+        );
+        if stamp.1 != self.stamp.1 {
+            self.fatal.clear();
+        }
+        std::mem::replace(&mut self.stamp, stamp) != self.stamp
+    }
+
+    pub async fn pass(
+        &mut self,
+        server: &Postgres,
+        budget: Duration,
+    ) -> Result<HostResult, SqlError> {
+        self.run(&server.current(), &server.config(), budget).await
+    }
+
+    async fn run(
+        &mut self,
+        options: &PostgresOptions,
+        config: &ServerConfig,
+        budget: Duration,
+    ) -> Result<HostResult, SqlError> {
+        let address = session::address(options, config, options.use_unix_socket);
+        let session = Session::open(options, &address, STATEMENT_TIMEOUT).await?;
+        self.profile.update(&session, options).await?;
+        let is_standby = session.column("SELECT pg_is_in_recovery()").await? == ["t"];
+        let names = session.databases().await?;
+        drop(session);
+        let mut known = std::mem::take(&mut self.databases);
+        for name in names {
+            let visit = known.remove(&name).unwrap_or_default();
+            self.databases.insert(name, visit);
+        }
+        for group in self.order() {
+            let deadline = Instant::now() + budget / 2;
+            for name in group.into_iter().take_while(|_| Instant::now() < deadline) {
+                let mut result = database::scan(&name, (options, &address), &mut self.fatal).await;
+                // An object that is dropped concurrently fails only once.
+                if result
+                    .as_ref()
+                    .is_ok_and(|it| it.needs.values().any(Option::is_some))
+                {
+                    result = database::scan(&name, (options, &address), &mut self.fatal).await;
+                }
+                self.record(name, result);
+            }
+        }
+        let mut result = self.result(is_standby);
+        // A value that depends on the role is an intended difference.
+        for by_role in config.overlays.values().flat_map(|it| &it.parameters) {
+            result
+                .report
+                .parameters
+                .retain(|name, _| !by_role.contains_key(name));
+        }
+        Ok(result)
+    }
+
+    /// The databases that have a defect or represent a need, and the others. Both have the oldest first.
+    fn order(&self) -> [Vec<String>; 2] {
+        let mut all = Vec::from_iter(&self.databases);
+        all.sort_by_key(|(_, visit)| visit.at);
+        let (mut covered, mut first, mut others) = (BTreeSet::new(), Vec::new(), Vec::new());
+        for (name, Visit { scan, .. }) in all {
+            let before = covered.len();
+            covered.extend(scan.needs.keys());
+            match covered.len() > before || scan.needs.values().any(Option::is_some) {
+                true => first.push(name.clone()),
+                false => others.push(name.clone()),
+            }
+        }
+        [first, others]
+    }
+
+    fn record(&mut self, database: String, result: Result<Scan, SqlError>) {
+        let visit = self.databases.entry(database).or_default();
+        (visit.at, visit.failure) = (Some(Instant::now()), None);
+        match result {
+            Ok(scan) => visit.scan = scan,
+            Err(cause) => visit.failure = Some(cause),
+        }
+    }
+
+    fn result(&self, is_standby: bool) -> HostResult {
+        let kind = if is_standby {
+            &HOST_UNFIT
+        } else {
+            &PRIMARY_HOST_UNFIT
+        };
+        let (mut findings, mut failures) = (Vec::new(), Vec::new());
+        let (mut defects, mut unlogged_tables) = (BTreeSet::new(), Vec::new());
+        for (database, Visit { scan, failure, .. }) in &self.databases {
+            for defect in scan.needs.values().flatten() {
+                let error = err!("database {database}", source = &defect.error);
+                findings.push(Finding::new(
+                    kind,
+                    &format!("{database} {}", defect.name),
+                    error,
+                ));
+                defects.insert(defect.name.clone());
+            }
+            failures.extend(
+                failure
+                    .iter()
+                    .map(|it| err!("database {database}", source = it)),
+            );
+            unlogged_tables.extend_from_slice(&scan.unlogged_tables);
+        }
+        if let Some(omitted @ 1..) = unlogged_tables.len().checked_sub(ITEMS_MAX) {
+            unlogged_tables.truncate(ITEMS_MAX);
+            unlogged_tables.push(format!("and {omitted} more"));
+        }
+        HostResult {
+            report: HostReport {
+                defects: defects.into_iter().take(ITEMS_MAX).collect(),
+                parameters: self.profile.parameters.clone(),
+                certificate_names: self.profile.certificate_names.clone(),
+                unlogged_tables,
+                checked_for: None,
+            },
+            findings,
+            failures,
+            is_complete: self.databases.values().all(|it| it.at.is_some()),
+        }
+    }
+}

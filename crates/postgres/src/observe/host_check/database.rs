@@ -1,0 +1,134 @@
+//! Tests in a new session what one database needs from the host. Only catalogs are read.
+
+use crate::server::session::{STATEMENT_TIMEOUT, Session};
+use crate::settings::options::PostgresOptions;
+use pgherd_sql_client::connection::Address;
+use pgherd_sql_client::error::{SqlError, within};
+use pgherd_types::{Error, err};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio_postgres::SimpleQueryRow;
+
+/// Together with the last statement's timeout, less than the 5 s that `DROP DATABASE` waits.
+const SESSION_TIMEOUT: Duration = Duration::from_millis(2500);
+const NEEDS: &str = concat!("SET lock_timeout = 100;", include_str!("needs.sql"));
+const UNLOGGED_TABLES: &str = "SELECT format('%I.%s', current_database(), oid::regclass) \
+    FROM pg_class WHERE relpersistence = 'u' AND relkind = 'r' ORDER BY 1";
+/// An index that uses a collation only in an expression or a predicate has just a dependency.
+const INDEXES: &str = "SELECT indexrelid::regclass::text FROM pg_index \
+    WHERE indexrelid >= 16384 AND ($1 = ANY (indcollation) OR indexrelid IN (SELECT objid \
+        FROM pg_depend WHERE refclassid = 'pg_collation'::regclass AND refobjid = $1)) ORDER BY 1";
+const INSTALL_HINT: &str = "install and preload the same packages and locales as on the other \
+    members, or drop the objects that need them";
+
+/// The kind, name and version of something that a database needs.
+pub(super) type Need = [String; 3];
+
+#[derive(Clone, Debug)]
+pub(super) struct Defect {
+    /// Compared between members.
+    pub name: String,
+    pub error: Error,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Scan {
+    pub needs: BTreeMap<Need, Option<Defect>>,
+    pub unlogged_tables: Vec<String>,
+}
+
+/// An error means that the result is unknown. `fatal` has the needs whose test has closed the
+/// connection. They are skipped, because a library that crashes restarts the whole server.
+pub(super) async fn scan(
+    database: &str,
+    (options, address): (&PostgresOptions, &Address),
+    fatal: &mut BTreeSet<Need>,
+) -> Result<Scan, SqlError> {
+    let mut scan = Scan::default();
+    let session = match Session::open_in(database, options, address, STATEMENT_TIMEOUT).await {
+        Err(cause) if is_defect("database", &cause) => {
+            let need = ["database", database, ""].map(str::to_owned);
+            scan.needs
+                .insert(need.clone(), Some(unusable(&need, cause)));
+            return Ok(scan);
+        }
+        opened => opened?,
+    };
+    let work = async {
+        scan.unlogged_tables = session.column(UNLOGGED_TABLES).await?;
+        for row in session.rows(NEEDS, STATEMENT_TIMEOUT).await? {
+            let need =
+                ["kind", "name", "version"].map(|it| row.get(it).unwrap_or_default().to_owned());
+            if fatal.contains(&need) {
+                continue;
+            }
+            let defect = match test(&session, &need, &row).await {
+                Ok(defect) => defect,
+                Err(cause) if is_defect(&need[0], &cause) => Some(unusable(&need, cause)),
+                // A thesaurus rejects a single word after it has read its file.
+                Err(cause) if need[0] == "dictionary" && is_defect("library", &cause) => None,
+                // A library can report its error as FATAL, which ends the session.
+                Err(_) if scan.needs.values().any(Option::is_some) => break,
+                Err(cause) => {
+                    if matches!(cause, SqlError::Unreachable(_)) && need[0] == "library" {
+                        fatal.insert(need);
+                    }
+                    return Err(cause);
+                }
+            };
+            scan.needs.insert(need, defect);
+        }
+        Ok(scan)
+    };
+    within(SESSION_TIMEOUT, "result", work).await
+}
+
+async fn test(
+    session: &Session,
+    [_, name, recorded]: &Need,
+    row: &SimpleQueryRow,
+) -> Result<Option<Defect>, SqlError> {
+    let [probe, collation, refresh] =
+        ["probe", "collation", "refresh"].map(|it| row.get(it).unwrap_or_default());
+    let Some(actual) = session
+        .column(probe)
+        .await?
+        .pop()
+        .filter(|_| !recorded.is_empty())
+    else {
+        return Ok(None);
+    };
+    let indexes = session.column(&INDEXES.replace("$1", collation)).await?;
+    let error = err!(
+        "the collation {name} has version {actual} on this host instead of {recorded}, which can \
+         corrupt these indexes: {}",
+        indexes.join(", "),
+        hint = "on a primary with this version, run REINDEX INDEX for each, then {refresh}; \
+                pgherd doctor prints the complete list"
+    );
+    let name = format!("collation {name} {actual}");
+    Ok((!indexes.is_empty()).then_some(Defect { name, error }))
+}
+
+fn unusable([kind, name, _]: &Need, cause: SqlError) -> Defect {
+    Defect {
+        name: format!("{kind} {name}"),
+        error: err!(
+            "the {kind} {name} cannot be used",
+            source = cause,
+            hint = "{INSTALL_HINT}"
+        ),
+    }
+}
+
+/// Timeouts, recovery conflicts, access rules and dropped databases say nothing about the host.
+fn is_defect(kind: &str, error: &SqlError) -> bool {
+    let classes: &[&str] = match kind {
+        // A missing locale is an internal error or an invalid value.
+        "database" | "collation" | "setting" => &["XX000", "22023", "0A000"],
+        "dictionary" => &["F0000"],
+        // A missing or incompatible file, a missing symbol, or a library that must be preloaded.
+        _ => &["58", "XX000", "42883", "55000", "0A000"],
+    };
+    matches!(error, SqlError::Server { code, .. } if classes.iter().any(|it| code.starts_with(it)))
+}

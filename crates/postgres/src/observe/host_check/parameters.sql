@@ -1,0 +1,25 @@
+-- The parameters that change what applications can do or see, unless they have their default value.
+-- This session overrides some, so their values come from the files. So do those that await a restart.
+WITH files AS (
+  SELECT DISTINCT ON (1) lower(name) AS name, setting FROM pg_file_settings ORDER BY 1, seqno DESC
+), compared AS (
+  SELECT lower(s.name) AS name, vartype, coalesce(boot_val, 'default') AS boot_val,
+    CASE WHEN source = 'client' OR context = 'postmaster' THEN coalesce(files.setting, boot_val)
+      ELSE reset_val END AS value
+  FROM pg_settings AS s LEFT JOIN files ON files.name = lower(s.name)
+  WHERE lower(s.name) IN ('array_nulls', 'backslash_quote', 'bytea_output', 'datestyle',
+    'default_table_access_method', 'default_tablespace', 'default_text_search_config',
+    'default_transaction_isolation', 'default_transaction_read_only', 'extra_float_digits',
+    'intervalstyle', 'lc_monetary', 'lc_numeric', 'lc_time', 'lo_compat_privileges',
+    'local_preload_libraries', 'row_security', 'search_path', 'session_preload_libraries',
+    'session_replication_role', 'shared_preload_libraries', 'ssl', 'ssl_min_protocol_version',
+    'standard_conforming_strings', 'timezone', 'timezone_abbreviations', 'transform_null_equals',
+    'xmlbinary', 'xmloption')
+)
+SELECT name, spellings[1] FROM compared, LATERAL (SELECT ARRAY(
+  SELECT CASE WHEN vartype = 'bool' THEN CASE WHEN it ~ '^(on|t|y|1)' THEN 'on' ELSE 'off' END
+    WHEN it ~ '^(etc/)?(utc|gmt)$' THEN 'utc'
+    WHEN it ~ '^(posix|c\.utf-?8)$' THEN 'c'
+    ELSE replace(regexp_replace(it, '\s*,\s*', ',', 'g'), 'utf-8', 'utf8') END
+  FROM unnest(ARRAY[lower(value), lower(boot_val)]) AS it)) AS normalized (spellings)
+WHERE spellings[1] <> spellings[2]
