@@ -24,6 +24,7 @@ pub mod help;
 pub mod history;
 pub mod init;
 pub mod installed_postgres;
+mod leader_change;
 pub mod list;
 pub mod members;
 pub mod packaging;

@@ -206,7 +206,19 @@ impl Coordinator {
         self.fence.order(fence, persist.leader_grant);
         self.records = persist;
         self.maintain(desired);
+        let was_handing_over = self.status.load().hands_over;
         self.publish(&status, now);
+        if !was_handing_over
+            && self.status.load().hands_over
+            && let Some(warning) = self
+                .kernel
+                .me()
+                .host
+                .as_ref()
+                .and_then(|it| it.unlogged_warning())
+        {
+            log::warn!("{warning}");
+        }
         self.set_alarm(step_again_at, now.mono, ctx);
         for command in commands {
             self.dispatch(command, &status.reason, now, ctx);

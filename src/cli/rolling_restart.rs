@@ -25,6 +25,9 @@ pub async fn run(
     force: bool,
 ) -> Outcome {
     let (console, active) = (&session.console, cluster.active_operation());
+    if active.is_none() {
+        super::leader_change::warn(session, scope, cluster, "restart").await;
+    }
     let question = "Restart all members, one at a time, with a switchover?";
     let id = match active.filter(|it| it.kind() == OperationKind::Restart) {
         Some(operation) => {

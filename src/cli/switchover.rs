@@ -7,11 +7,9 @@ use super::session::{Session, deadline, paused, settings_of, sync_mode};
 use awc::http::Method;
 use clap::Args;
 use jiff::tz::TimeZone;
-use pgherd_api::assessment::conditions;
 use pgherd_api::events::{EventList, PgBouncerPaused, PgBouncerResumed};
 use pgherd_api::requests::LeaderChangeRequest;
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request, RequestError, Response, printable};
-use pgherd_conditions::member_key::PGBOUNCER_FAILING;
 use pgherd_types::{
     Cluster, DcsError, DcsWrite, Error, FailoverKey, Member, MemberName, Revision, RevisionGuard,
     Role, SyncName, bail, err,
@@ -311,20 +309,7 @@ impl Plan<'_> {
                 format!("Aborting {action}"),
             ),
         };
-        for reported in conditions::of_cluster(&self.cluster) {
-            let consequence = if reported.condition.id == PGBOUNCER_FAILING.id {
-                format!("PgBouncer clients may get errors after the {action}")
-            } else if reported.condition.impairs_primary && !self.cluster.is_led_by(reported.member)
-            {
-                "a standby would not work properly as the primary".to_owned()
-            } else {
-                continue;
-            };
-            self.session.console.print_error(printable(format!(
-                "Warning: {consequence}: {}",
-                reported.message()
-            )));
-        }
+        super::leader_change::warn(self.session, scope, &self.cluster, action).await;
         if !force && !self.session.console.confirm(&prompt).await? {
             return Err(Stop::Error(refusal.into()));
         }

@@ -57,6 +57,22 @@ pgherd_conditions::conditions! {
         impairs_primary: true,
         is_logged: false,
     }
+    /// A logical slot on the primary is not listed in `slots`, so its consumer would miss changes
+    /// after a leader change.
+    SLOT_NOT_REPLICATED {
+        id: "slot_not_replicated",
+        severity: Advice,
+        remedy: "add it to slots, or to ignore_slots if it is dispensable",
+        is_logged: false,
+    }
+    /// A standby has an unused logical slot that pgherd does not manage, usually from its time as
+    /// the primary.
+    SLOT_LEFT_BEHIND {
+        id: "slot_left_behind",
+        severity: Warning,
+        remedy: "check whether its consumer has missed changes, then drop it there with pg_drop_replication_slot()",
+        delay_s: 15,
+    }
     /// Another client streams with the `application_name` of a member, which therefore cannot be a
     /// synchronous standby.
     STANDBY_NAME_SHARED {

@@ -1,8 +1,8 @@
 //! Logs each replication slot condition once, when it appears. The messages about unsafe and safe
 //! logical slots are Patroni's, because tools match them.
 
-use crate::conditions::node::{SLOT_UNSAFE, SLOT_WARNING};
-use pgherd_types::{SlotNote, err};
+use crate::conditions::node::{SLOT_LEFT_BEHIND, SLOT_NOT_REPLICATED, SLOT_UNSAFE, SLOT_WARNING};
+use pgherd_types::{RunningServer, SeenSlot, SlotNote, err};
 use std::collections::BTreeSet;
 
 /// A logical slot of a standby that is not safe to use yet. This is normal and takes a while.
@@ -68,4 +68,34 @@ pub(super) fn update_conditions(notes: &[SlotNote]) {
             .filter(|note| note.state == NOT_SAFE_YET)
             .map(found),
     );
+}
+
+/// Reports the logical slots that do not follow the primary.
+pub(super) fn update_unmanaged(notes: &[SlotNote], server: Option<&RunningServer>) {
+    let is_unknown = |name: &str| {
+        notes
+            .iter()
+            .any(|it| it.slot == name && it.state == "unknown")
+    };
+    let slots = |in_recovery: bool| {
+        let all = server
+            .filter(|it| it.in_recovery == in_recovery)
+            .into_iter()
+            .flat_map(|it| &it.slots);
+        all.filter(|it| !it.physical && !it.synchronizes_table() && is_unknown(&it.name))
+    };
+    SLOT_NOT_REPLICATED.set_all(slots(false).map(|SeenSlot { name, .. }| {
+        (
+            name,
+            err!("the logical slot {name} is lost in a leader change"),
+        )
+    }));
+    SLOT_LEFT_BEHIND.set_all(slots(true).filter(|it| !it.active).map(
+        |SeenSlot { name, .. }| {
+            (
+                name,
+                err!("the unused logical slot {name} retains WAL, and can hold back vacuum"),
+            )
+        },
+    ));
 }

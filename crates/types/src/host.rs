@@ -20,6 +20,14 @@ pub struct HostReport {
     pub checked_for: Option<Revision>,
 }
 
+impl HostReport {
+    pub fn unlogged_warning(&self) -> Option<String> {
+        let tables = self.unlogged_tables.join(", ");
+        (!tables.is_empty())
+            .then(|| format!("a leader change empties these unlogged tables: {tables}"))
+    }
+}
+
 impl Cluster {
     pub fn host_of(&self, member: &MemberName) -> Option<&HostReport> {
         self.doc_of(member)?.host.as_ref()

@@ -142,6 +142,11 @@ pub struct SeenSlot {
 }
 
 impl SeenSlot {
+    /// A subscription creates such a slot while it copies a table, and drops it afterwards.
+    pub fn synchronizes_table(&self) -> bool {
+        self.name.starts_with("pg_") && self.name.contains("_sync_")
+    }
+
     /// The position that the consumer has reached.
     pub fn position(&self) -> Option<Lsn> {
         if self.physical {
