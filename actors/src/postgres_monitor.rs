@@ -45,6 +45,7 @@ pub struct PostgresMonitor {
     finding_wal_end: bool,
     hung: Option<SpawnHandle>,
     replay_unblocker: Option<SpawnHandle>,
+    analyzer: Option<SpawnHandle>,
     last_data: Option<DataDirectory>,
 }
 
@@ -76,6 +77,7 @@ impl PostgresMonitor {
             finding_wal_end: false,
             hung: None,
             replay_unblocker: None,
+            analyzer: None,
             last_data: None,
         }
     }
@@ -157,10 +159,29 @@ impl PostgresMonitor {
         self.host_trigger.send_if_modified(|it| {
             std::mem::replace(&mut it.in_recovery, in_recovery) != in_recovery
         });
+        self.analyze_on_primary(&state, ctx);
         self.schedule(&state, ctx);
         mailbox::send(&self.observed, PostgresObserved(Arc::new(state)));
         if std::mem::take(&mut self.observe_again) {
             self.start_observation(ctx);
+        }
+    }
+
+    fn analyze_on_primary(&mut self, state: &PostgresState, ctx: &mut Context<Self>) {
+        match &state.server {
+            Server::Running(it) if !it.in_recovery => {
+                if self.analyzer.is_none() {
+                    let task =
+                        pgherd_postgres::analyze_after_promotion(self.observer.server().clone());
+                    self.analyzer = Some(ctx.spawn(task.into_actor(self)));
+                }
+            }
+            Server::Unresponsive(_) | Server::Refusing(_) => {}
+            _ => {
+                if let Some(task) = self.analyzer.take() {
+                    ctx.cancel_future(task);
+                }
+            }
         }
     }
 

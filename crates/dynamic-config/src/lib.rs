@@ -42,6 +42,7 @@ pub struct DynamicConfig {
     pub postgresql: PostgresqlSection,
     pub standby_cluster: Option<StandbySection>,
     pub backup: BackupSchedule,
+    pub analyze_after_promotion: bool,
 }
 
 impl Default for DynamicConfig {
@@ -52,6 +53,7 @@ impl Default for DynamicConfig {
             postgresql: PostgresqlSection::default(),
             standby_cluster: None,
             backup: BackupSchedule::default(),
+            analyze_after_promotion: false,
         }
     }
 }
@@ -103,6 +105,11 @@ pub fn read(text: &str, before: &DynamicConfig, all_pgherd: bool) -> Result<Chec
         },
         standby_cluster,
         backup: backup::read(&document, &before.backup),
+        analyze_after_promotion: document.flag(
+            "analyze_after_promotion",
+            false,
+            before.analyze_after_promotion,
+        ),
     };
     if let Some(section) = &section {
         section.report_unknown_except_methods(&config.postgresql.replica_methods);

@@ -1,6 +1,7 @@
 //! The operations that the kernel can request, one per file, and helpers that only they use.
 
 pub(crate) mod adopt;
+pub(crate) mod analyze;
 pub(crate) mod basebackup;
 pub mod bootstrap;
 pub(crate) mod by_hand;
