@@ -14,6 +14,7 @@ pub mod demo;
 pub mod diagnosed_members;
 pub mod directories;
 pub mod doctor;
+mod drivers;
 pub mod dsn;
 pub mod edit_config;
 pub mod editor;

@@ -1,19 +1,20 @@
-//! The libpq connection string with which an application reaches the primary.
+//! The connection string with which an application reaches the primary.
 
 use super::console::{Outcome, Stop, Verdict};
+use super::drivers::{self, Connection, Driver};
 use super::session::Session;
 use pgherd_agent::wire::postgres_options;
 use pgherd_node_config::NodeSettings;
 use pgherd_postgres::cached_config;
-use pgherd_sql_client::conninfo::pair;
-use pgherd_types::{AddressRole, VirtualIp, err};
+
+use pgherd_types::{AddressRole, HostPort, VirtualIp, err};
 
 pub const VERIFICATION: &str = "sslmode=verify-full sslrootcert=pgherd-ca.crt";
 /// `docs/operate/clients.md` explains both sets of timeouts.
 const TIMEOUTS: &str = "connect_timeout=3 tcp_user_timeout=5000 keepalives_idle=5 keepalives_interval=2 keepalives_count=2";
 const VIRTUAL_IP_TIMEOUTS: &str = "connect_timeout=2 tcp_user_timeout=5000 keepalives_idle=1 keepalives_interval=1 keepalives_count=3";
 
-pub async fn print_dsn(session: &Session<'_>, scope: &str) -> Outcome {
+pub async fn print_dsn(session: &Session<'_>, scope: &str, driver: Driver) -> Outcome {
     let settings = local_member(session, scope)?;
     let role = settings.postgresql.application.as_ref().ok_or_else(|| {
         err!(
@@ -22,31 +23,33 @@ pub async fn print_dsn(session: &Session<'_>, scope: &str) -> Outcome {
                     postgresql.authentication.application"
         )
     })?;
-    let mut parts = vec![
-        route(session, &settings).await,
-        pair("dbname", &role.username),
-        pair("user", &role.username),
-    ];
-    parts.extend(role.password.iter().map(|it| pair("password", it.expose())));
+    let endpoints = endpoints(session, &settings).await;
+    let mut parts = Vec::new();
     if settings.postgresql.tls.is_some()
         && !cached_config(&postgres_options(&settings)).overrides_managed_tls()
     {
         session
             .console
             .print_error("Save the output of `pgherd tls ca` as pgherd-ca.crt on the client.");
-        parts.push(VERIFICATION.to_owned());
+        parts.push(VERIFICATION);
     }
-    parts.push(
-        primary_address(&settings)
-            .map_or(TIMEOUTS, |_| VIRTUAL_IP_TIMEOUTS)
-            .to_owned(),
-    );
-    parts.extend(
-        role.extra
-            .iter()
-            .map(|(keyword, value)| pair(keyword, value)),
-    );
-    session.console.print(parts.join(" "))?;
+    parts.push(primary_address(&settings).map_or(TIMEOUTS, |_| VIRTUAL_IP_TIMEOUTS));
+    let defaults = parts
+        .iter()
+        .flat_map(|it| it.split(' '))
+        .filter_map(|it| it.split_once('='));
+    let mut keywords = Vec::from_iter(defaults);
+    for (keyword, value) in &role.extra {
+        keywords.retain(|(default, _)| default != keyword);
+        keywords.push((keyword, value));
+    }
+    let connection = Connection {
+        endpoints,
+        user: &role.username,
+        password: role.password.as_ref().map(|it| it.expose()),
+        keywords,
+    };
+    session.console.print(connection.format(driver))?;
     Ok(Verdict::Done)
 }
 
@@ -59,21 +62,20 @@ pub fn local_member(session: &Session<'_>, scope: &str) -> Result<NodeSettings, 
     })
 }
 
-/// The keywords that select the primary: its virtual IP address, or else the registered members.
+/// The keywords that select the primary.
 pub async fn route(session: &Session<'_>, settings: &NodeSettings) -> String {
-    let endpoints = match primary_address(settings) {
+    drivers::keyword_form(drivers::route(&endpoints(session, settings).await))
+}
+
+/// The primary's virtual IP address, or else the registered members.
+async fn endpoints(session: &Session<'_>, settings: &NodeSettings) -> Vec<HostPort> {
+    let all = match primary_address(settings) {
         Some(ip) => vec![(ip.address.to_string(), settings.postgresql.port)],
         None => members(session, settings).await,
     };
-    let (hosts, ports): (Vec<_>, Vec<_>) = endpoints
-        .into_iter()
-        .map(|(host, port)| (host, port.to_string()))
-        .unzip();
-    format!(
-        "host={} port={} target_session_attrs=read-write",
-        hosts.join(","),
-        ports.join(",")
-    )
+    all.into_iter()
+        .map(|(host, port)| HostPort { host, port })
+        .collect()
 }
 
 fn primary_address(settings: &NodeSettings) -> Option<&VirtualIp> {

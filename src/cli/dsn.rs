@@ -21,6 +21,9 @@ pub struct DsnArguments {
     /// recommended timeouts. It remains valid after a failover.
     #[arg(long, conflicts_with_all = ["role", "member"])]
     application: bool,
+    /// The driver for which `--application` prints the connection [default: libpq].
+    #[arg(long, value_enum, requires = "application")]
+    format: Option<super::drivers::Driver>,
 }
 
 pub async fn dsn(session: &Session<'_>, arguments: &DsnArguments) -> Outcome {
@@ -29,7 +32,12 @@ pub async fn dsn(session: &Session<'_>, arguments: &DsnArguments) -> Outcome {
     }
     let scope = session.scope(arguments.cluster.as_ref())?;
     if arguments.application {
-        return super::application::print_dsn(session, &scope).await;
+        return super::application::print_dsn(
+            session,
+            &scope,
+            arguments.format.unwrap_or_default(),
+        )
+        .await;
     }
     let cluster = session.cluster(&scope).await?;
     let role = arguments.role.unwrap_or(RoleFilter::Leader);
