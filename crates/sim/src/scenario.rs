@@ -40,6 +40,8 @@ pub struct Setup {
     pub nodes: usize,
     /// The site of each node; empty in a cluster without sites.
     pub sites: &'static [&'static str],
+    /// The nodes whose host lacks a library.
+    pub unfit_hosts: Vec<usize>,
     /// The dynamic configuration.
     pub settings: Settings,
     /// An injected bug in the kernel.
@@ -318,6 +320,13 @@ impl Setup {
         setup
     }
 
+    /// A random setup in which the hosts of one or two nodes lack a library.
+    pub fn with_unfit_hosts(seed: u64) -> Self {
+        let mut setup = Self::draw(seed);
+        setup.unfit_hosts = [seed, seed / 7].map(|it| it as usize % setup.nodes).into();
+        setup
+    }
+
     /// A setup with early failover in which leaders resign, amid partitions and other failures.
     pub fn resigning(seed: u64) -> Self {
         const KINDS: [Fault; 10] = [
@@ -375,6 +384,7 @@ impl Setup {
             store: Store::Etcd,
             nodes: if rng.permille(800) { 3 } else { 2 },
             sites: &[],
+            unfit_hosts: Vec::new(),
             end_at: heal_at + recovery_period(&settings),
             settings,
             mutant,

@@ -380,6 +380,10 @@ impl World {
         for (node, site) in nodes.iter_mut().zip(setup.sites) {
             node.me.site = Some((*site).to_owned());
         }
+        for n in &setup.unfit_hosts {
+            let host = nodes[*n].me.host.get_or_insert_default();
+            host.defects.insert("library x".to_owned());
+        }
         for node in &mut nodes {
             node.me.store = setup.store.description();
             node.me.early_failover = true;

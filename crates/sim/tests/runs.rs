@@ -201,6 +201,14 @@ fn timelines_without_acknowledged_commits_are_rewound() {
 }
 
 #[test]
+fn ranking_unfit_hosts_last_violates_no_invariant() {
+    let summary = explore(1..151, 3, Setup::with_unfit_hosts);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    let expected = ["reason:CatchingUp", "reason:AwaitingHostCheck"].map(str::to_owned);
+    assert_eq!(summary.missing(expected.into_iter()), [""; 0]);
+}
+
+#[test]
 fn regression_seeds_pass() {
     let text = std::fs::read_to_string(scenarios().join("seeds.txt")).unwrap();
     let mut count = 0;
