@@ -65,6 +65,7 @@ pub fn replica() -> NodeStatus {
     NodeStatus {
         conditions: Vec::new(),
         failing_operation: None,
+        lacks_wal: false,
         troubles: Vec::new(),
         progress: None,
         resignation: None,
