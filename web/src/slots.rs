@@ -6,11 +6,12 @@ use pgherd_api::status::Slot;
 use pgherd_types::node_status::NodeStatus;
 use pgherd_types::{SeenSlot, SlotNote};
 
-/// `None` without permanent logical slots, and while the server is unresponsive.
+/// `None` if no logical slots fail over, and while the server is unresponsive.
 pub fn safe(status: &NodeStatus) -> Option<Vec<String>> {
     status.running()?;
-    status.settings.slots.logical().next()?;
-    Some(status.safe_slots.iter().cloned().collect())
+    let slots = &status.settings.slots;
+    (slots.adopts || slots.logical().next().is_some())
+        .then(|| status.safe_slots.iter().cloned().collect())
 }
 
 /// Empty while the server is unresponsive.

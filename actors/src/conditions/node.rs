@@ -57,12 +57,12 @@ pgherd_conditions::conditions! {
         impairs_primary: true,
         is_logged: false,
     }
-    /// A logical slot on the primary is not listed in `slots`, so its consumer would miss changes
+    /// A logical slot on the primary does not fail over, so its consumer would miss changes
     /// after a leader change.
     SLOT_NOT_REPLICATED {
         id: "slot_not_replicated",
         severity: Advice,
-        remedy: "add it to slots, or to ignore_slots if it is dispensable",
+        remedy: "run pgherd edit-config -s failover_consumer_slots=true, or list it in ignore_slots",
         is_logged: false,
     }
     /// A standby has an unused logical slot that pgherd does not manage, usually from its time as

@@ -406,6 +406,7 @@ async fn slots_are_created_advanced_and_dropped_independently() {
     let target = SlotTarget {
         claim: [name("b1")].into(),
         forget: [name("b1")].into(),
+        release: [].into(),
         changes: vec![
             SlotChange::Drop {
                 name: name("unwanted"),

@@ -368,6 +368,8 @@ pub enum Reason {
     /// This standby is waiting for the primary to publish further logical slots, so that it can
     /// copy all of them in one restart.
     AwaitingOtherSlots { slots: Vec<String> },
+    /// This standby waits while another one restarts to copy a consumer's slot.
+    AwaitingSlotCopyTurn { member: MemberName },
     /// This standby is copying logical replication slots from the primary.
     CopyingSlots { slots: Vec<String> },
     /// The leader key names a member that does not exist.

@@ -31,10 +31,11 @@
 //! A member that is promoted regardless logs a warning and reports the slot as `unsafe`.
 //!
 //! Reading order: `wanted`, `changes`, `published`, `chain`, `memory`, `copy`, `ready`,
-//! `waited_for`, `notes`.
+//! `consumer`, `waited_for`, `notes`.
 
 mod chain;
 mod changes;
+pub(crate) mod consumer;
 pub mod copy;
 mod memory;
 mod notes;

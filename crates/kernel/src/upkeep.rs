@@ -530,7 +530,7 @@ impl<'v> UpkeepPlanner<'v> {
         if status == cluster.status && cluster.status_is_leaders {
             return;
         }
-        if self.now < due {
+        if self.now < due && status.consumer_slots == cluster.status.consumer_slots {
             return self.wake(due);
         }
         if let Some(optime) = slots::legacy_optime(cluster, status.optime) {

@@ -13,6 +13,14 @@ use std::collections::BTreeSet;
 use pgherd_types::Timeline;
 
 impl Setup {
+    /// A random setup in which the consumer creates its own slot.
+    pub fn with_consumer_slot(seed: u64) -> Self {
+        let mut setup = Self::draw(seed).with_slot();
+        setup.settings.slots.permanent.clear();
+        setup.settings.slots.adopts = true;
+        setup
+    }
+
     /// Uses PostgreSQL 17 with `synchronized_standby_slots`.
     pub fn with_waiting_consumers(self) -> Self {
         let mut setup = Self {
@@ -48,6 +56,9 @@ impl World {
                 data.logical.vacuumed = data.logical.vacuumed.max(horizon);
             }
             if reads {
+                if self.setup.settings.slots.adopts {
+                    self.create_consumer_slot(n);
+                }
                 self.read_slots(n);
             }
         }

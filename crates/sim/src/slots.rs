@@ -41,6 +41,8 @@ pub struct Slots {
     pub marks: BTreeMap<String, u64>,
     /// Vacuum has removed the catalog rows that are needed to decode WAL before this position.
     pub vacuumed: u64,
+    /// The logical slots are not in the agent's record of managed slots.
+    pub is_foreign: bool,
 }
 
 /// Maps a position to a transaction ID.
@@ -74,11 +76,12 @@ impl Slots {
         let there = SLOTS.iter().zip(self.confirmed).zip(self.synced);
         let there =
             there.filter_map(|((name, confirmed), synced)| Some((*name, confirmed?, synced)));
+        let managed = !self.is_foreign;
         there.map(move |(name, confirmed, synced)| SeenSlot {
             failover: native_sync,
             synced: native_sync && in_recovery && synced,
             name: name.to_owned(),
-            managed: true,
+            managed,
             database: Some("postgres".to_owned()),
             plugin: Some("test_decoding".to_owned()),
             restart_lsn: Some(Lsn(confirmed)),
@@ -100,7 +103,29 @@ impl Slots {
 
 impl World {
     pub fn has_logical_slot(&self) -> bool {
-        self.setup.settings.slots.permanent.contains_key(SLOT)
+        let slots = &self.setup.settings.slots;
+        slots.adopts || slots.permanent.contains_key(SLOT)
+    }
+
+    /// With `failover_consumer_slots`, the consumer creates its slot if the primary lacks it.
+    pub fn create_consumer_slot(&mut self, n: usize) {
+        let data = self.nodes[n]
+            .pg
+            .data
+            .as_mut()
+            .filter(|it| it.logical.confirmed[0].is_none());
+        if let (Some(data), SlotKind::Logical(decoding)) = (data, setting().kind) {
+            data.logical.is_foreign = true;
+            let (name, failover) = (SLOT.to_owned(), self.setup.native);
+            self.change_slot(
+                n,
+                &SlotChange::CreateLogical {
+                    name,
+                    decoding,
+                    failover,
+                },
+            );
+        }
     }
 
     /// Executes an order to the slot manager.
@@ -110,6 +135,10 @@ impl World {
         let works = pg.admits_sessions() && responds && pg.data.is_some();
         let mut faults = BTreeMap::new();
         if works {
+            if let Some(Data { logical, .. }) = &mut self.nodes[n].pg.data {
+                logical.is_foreign |= target.release.contains(SLOT);
+                logical.is_foreign &= !target.claim.contains(SLOT);
+            }
             for (done, change) in target.changes.iter().enumerate() {
                 if done > 0 && self.waits_for_transactions(n, change) {
                     return self.defer_slot_changes(n, round, target, done);
@@ -331,6 +360,7 @@ impl World {
                     moved_back.or(there.filter(|before| at.is_some_and(|at| at < *before)));
                 *there = at.or(*there);
             }
+            data.logical.is_foreign = false;
         }
         if let Some(before) = moved_back {
             self.fail(format!(
@@ -377,6 +407,8 @@ impl World {
             .data
             .as_ref()
             .is_some_and(|data: &Data| data.logical.confirmed[0].is_some());
+        // A consumer that creates its own slot notices that it is missing.
+        let warned = warned || (self.setup.settings.slots.adopts && !there);
         self.checks.consumer.promoted(timeline, warned, there);
     }
 }

@@ -209,6 +209,18 @@ fn ranking_unfit_hosts_last_violates_no_invariant() {
 }
 
 #[test]
+fn the_slot_of_a_consumer_fails_over_without_a_violation() {
+    let summary = explore(1..151, 3, Setup::with_consumer_slot);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    let expected = [
+        "happened:logical slot copied",
+        "reason:AwaitingSlotCopyTurn",
+    ]
+    .map(str::to_owned);
+    assert_eq!(summary.missing(expected.into_iter()), [""; 0]);
+}
+
+#[test]
 fn regression_seeds_pass() {
     let text = std::fs::read_to_string(scenarios().join("seeds.txt")).unwrap();
     let mut count = 0;

@@ -69,6 +69,7 @@ pub struct StatusKey {
     /// The most recent timelines that no leader continued and that have no acknowledged commit,
     /// oldest first.
     pub abandoned_timelines: Vec<Timeline>,
+    pub consumer_slots: BTreeMap<String, crate::ConsumerSlot>,
     /// The last timeline that began for each cause.
     pub origins: Vec<TimelineOrigin>,
     /// Written by `pgherd store recover`, and removed by the first primary.

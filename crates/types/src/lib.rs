@@ -102,8 +102,8 @@ pub use revision::{ChangeIndex, Revision};
 pub use settings::{LocalPolicy, RewindPolicy, Settings};
 pub use site::CrossSite;
 pub use slot::{
-    Decoding, LeaderSlots, PermanentSlot, SeenSlot, SlotChange, SlotComparison, SlotFault,
-    SlotKind, SlotMatcher, SlotNote, SlotReport, SlotSettings, SlotTarget, Xid,
+    ConsumerSlot, Decoding, LeaderSlots, PermanentSlot, SeenSlot, SlotChange, SlotComparison,
+    SlotFault, SlotKind, SlotMatcher, SlotNote, SlotReport, SlotSettings, SlotTarget, Xid,
 };
 pub use standby_cluster::StandbyCluster;
 pub use store::StoreDescription;

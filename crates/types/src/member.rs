@@ -192,6 +192,8 @@ pub struct MemberDoc {
     pub shared_settings: BTreeMap<String, String>,
     /// pgherd extension: the last check of the host.
     pub host: Option<crate::HostReport>,
+    /// pgherd extension, with `failover_consumer_slots`: the consumers' slots that exist on the member.
+    pub consumer_slots: Option<Vec<String>>,
     /// pgherd extension: an upper bound on the member's minimum etcd latency, in milliseconds.
     pub etcd_ms: Option<u64>,
     /// pgherd extension, during a clone or rewind.

@@ -63,6 +63,11 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Whether `failover_consumer_slots` applies.
+    pub fn adopts_slots(&self) -> bool {
+        self.slots.adopts && self.use_slots && self.standby_cluster.is_none()
+    }
+
     /// The configured synchronous mode; always off in a standby cluster.
     pub fn sync_mode(&self) -> SyncMode {
         if self.standby_cluster.is_some() {

@@ -1,10 +1,11 @@
 //! Replication slots: their configuration, their observed state, and changes to them.
 
 use crate::{Error, Lsn, MemberName, Upstream};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The database and output plugin of a logical slot.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Decoding {
     pub database: String,
     pub plugin: String,
@@ -24,6 +25,17 @@ pub struct PermanentSlot {
     pub kind: SlotKind,
     /// Restricts the slot to a standby cluster (true) or to a primary cluster (false).
     pub in_standby_cluster: Option<bool>,
+}
+
+/// A logical slot that its consumer has created on the primary, as the `status` key lists it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ConsumerSlot {
+    #[serde(flatten)]
+    pub decoding: Decoding,
+    /// PostgreSQL synchronizes the slot itself.
+    pub failover: bool,
+    /// The slot has not advanced for so long that it no longer prevents a switchover.
+    pub is_idle: bool,
 }
 
 /// An entry of `ignore_slots`. A slot matches if it has all the specified properties.
@@ -70,6 +82,8 @@ pub struct SlotSettings {
     /// `manage_synchronized_standby_slots`: on PostgreSQL 17 and later, consumers of failover slots
     /// wait for the standbys that may be promoted.
     pub consumers_wait: bool,
+    /// `failover_consumer_slots`: logical slots that consumers create fail over like permanent ones.
+    pub adopts: bool,
 }
 
 impl Default for SlotSettings {
@@ -80,6 +94,7 @@ impl Default for SlotSettings {
             drop_unknown: false,
             wal_warning: 4 << 30,
             consumers_wait: false,
+            adopts: false,
         }
     }
 }
@@ -206,6 +221,8 @@ pub struct SlotTarget {
     /// Slots that neither exist nor are required. They are removed from the record, so that a later
     /// slot of the same name counts as foreign.
     pub forget: BTreeSet<String>,
+    /// Existing slots that belong to their consumers. They are removed from the record too.
+    pub release: BTreeSet<String>,
     /// Applied in this order.
     pub changes: Vec<SlotChange>,
     /// On a standby with logical slots: query the leader for the state of its slots.
@@ -220,6 +237,7 @@ impl SlotTarget {
     /// Ignores the query of the leader, which changes nothing.
     pub fn has_same_effect(&self, other: &Self) -> bool {
         (&self.changes, &self.claim, &self.forget) == (&other.changes, &other.claim, &other.forget)
+            && self.release == other.release
     }
 }
 

@@ -121,6 +121,7 @@ fn bootstrap(plan: &Plan, machine: &Machine) -> String {
 # dynamic configuration with `pgherd edit-config`.
 bootstrap:
   dcs:{replication}{timeouts}{cross_site}
+    failover_consumer_slots: true   # logical slots survive a leader change; replicas may restart once
     analyze_after_promotion: true   # restore autovacuum's counters after a leader change
     postgresql:
       use_pg_rewind: true        # rewind a diverged former primary; its WAL is saved first

@@ -150,6 +150,7 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
         ),
         shared_settings: document.or_default("pgherd_shared_settings"),
         host: document.or_default("pgherd_host"),
+        consumer_slots: document.or_default("pgherd_consumer_slots"),
         etcd_ms: document.or_default("pgherd_etcd_ms"),
         progress: document.or_default("pgherd_progress"),
         standbys: document.or_default("pgherd_standbys"),
@@ -300,6 +301,7 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
     put("pgherd_ineligible", json!(doc.ineligible));
     put("pgherd_dcs_rollback", json!(doc.dcs_rollback));
     put("pgherd_host", json!(doc.host));
+    put("pgherd_consumer_slots", json!(doc.consumer_slots));
     put("pgherd_etcd_ms", json!(doc.etcd_ms));
     put("pgherd_progress", json!(doc.progress));
     put("pgherd_standbys", unless_empty(json!(doc.standbys)));

@@ -36,6 +36,7 @@ fn text(bytes: Vec<u8>) -> String {
 fn full_member() -> MemberDoc {
     MemberDoc {
         backup: None,
+        consumer_slots: None,
         ineligible: None,
         commits_wait: false,
         detects_rollback: false,

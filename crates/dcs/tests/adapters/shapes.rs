@@ -41,6 +41,7 @@ const STATUS: DcsWrite = DcsWrite::Status(StatusKey {
     optime: pgherd_types::Lsn(1),
     slots: std::collections::BTreeMap::new(),
     retain_slots: Vec::new(),
+    consumer_slots: std::collections::BTreeMap::new(),
     system: None,
     ended_on: None,
     published_by: None,

@@ -80,7 +80,10 @@ pub fn requested(
     // Responses that predate the request cannot be compared with this node's current position.
     let requested_after = view.history.request_seen_at().unwrap_or_default();
     // The operator may have noticed a hang first, and a clean shutdown would then not complete.
-    if key.kind() == HandoverKind::ManualFailover && view.postgres.when() < Some(requested_after) {
+    // A consumer may have just created or dropped a slot.
+    let needs_observation =
+        key.kind() == HandoverKind::ManualFailover || view.settings.adopts_slots();
+    if needs_observation && view.postgres.when() < Some(requested_after) {
         return Some(Verdict::hold(Reason::LookingForSuccessor).after_observation());
     }
     // WAL written since the probe is not lag. A standby leader that has just started may not know

@@ -621,6 +621,9 @@ impl Reason {
                 };
                 err!("no action. I am ({me}), a secondary, and following {what} ({leader})")
             }
+            Self::AwaitingSlotCopyTurn { member } => {
+                err!("waiting for {member} to copy the logical slots first")
+            }
             Self::AwaitingOtherSlots { slots } => err!(
                 "waiting for the primary to publish logical slots {}, so that all slots are copied \
                  in one restart",

@@ -98,6 +98,7 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         conditions: view.me.conditions.clone(),
         shared_settings: view.me.shared_settings.clone(),
         host: view.me.host.clone(),
+        consumer_slots: crate::slots::consumer::present(view),
         etcd_ms: view.network.shown_dcs_ms,
         progress: progress::of(view),
         standbys: view.standby_lags.published(),

@@ -3,7 +3,8 @@
 use crate::View;
 use alloc::{string::String, vec::Vec};
 use pgherd_types::{
-    Cluster, Member, MemberName, PermanentSlot, Role, ServerPhase, Settings, SlotKind, Tags,
+    Cluster, ConsumerSlot, Member, MemberName, PermanentSlot, Role, ServerPhase, Settings,
+    SlotKind, Tags,
 };
 
 /// Is this member a standby that others can stream from, now or after a restart? One that stays
@@ -59,9 +60,10 @@ pub(crate) fn has_upstream_standby(view: &View) -> bool {
     chain.is_some_and(|it| !it.is_empty())
 }
 
-/// Does a member with these tags keep the permanent logical slots?
+/// Does a member with these tags keep the logical slots?
 fn keeps_logical(view: &View, cluster: &Cluster, name: &MemberName, tags: &Tags) -> bool {
-    permanent_logical_slots(&view.settings).next().is_some()
+    let has_listed = consumer_slots(&view.settings, cluster).next().is_some();
+    (has_listed || permanent_logical_slots(&view.settings).next().is_some())
         && tags.allows_promotion()
         && upstream_chain(cluster, name, tags).is_some()
 }
@@ -120,6 +122,17 @@ pub fn can_sync_natively(view: &View) -> Option<bool> {
     let streams_from_leader =
         upstream_chain(cluster, &view.me.name, &view.me.tags).is_some_and(|chain| chain.is_empty());
     Some(streams_from_leader && !has_conflict)
+}
+
+/// The consumers' slots that the `status` key lists.
+pub(super) fn consumer_slots<'c>(
+    settings: &Settings,
+    cluster: &'c Cluster,
+) -> impl Iterator<Item = (&'c String, &'c ConsumerSlot)> {
+    let all = cluster.status.consumer_slots.iter();
+    all.filter(move |(name, _)| {
+        settings.adopts_slots() && !settings.slots.permanent.contains_key(*name)
+    })
 }
 
 #[cfg(test)]

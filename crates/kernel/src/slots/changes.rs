@@ -33,8 +33,22 @@ pub(super) fn changes(
         drops,
     };
     let mut target = SlotTarget::default();
+    // Only a primary knows which slots the consumers still have.
+    let awaits_list = view.settings.adopts_slots()
+        && running.in_recovery
+        && !(cluster.status_is_leaders && cluster.status.published_by.is_some());
     for slot in &running.slots {
+        let of_consumer = wants.of_consumers.get(&slot.name);
         match wants.slots.get(&slot.name) {
+            Some(_) if of_consumer.is_some() && !running.in_recovery => target
+                .release
+                .extend(slot.managed.then(|| slot.name.clone())),
+            Some(_) if of_consumer.is_some() && !led_by_another => {}
+            Some(_) if of_consumer.is_some_and(|it| it.failover) && !slot.failover => target
+                .changes
+                .extend(planner.drop(slot, "PostgreSQL now synchronizes it")),
+            None if awaits_list && !slot.physical => {}
+
             Some(wanted) => planner.wanted(slot, wanted, &mut target),
             None => planner.unwanted(slot, &mut target),
         }
@@ -43,6 +57,7 @@ pub(super) fn changes(
         .slots
         .iter()
         .filter(|(name, _)| running.slots.iter().all(|s| s.name != **name))
+        .filter(|(name, _)| !wants.of_consumers.contains_key(*name))
     {
         target.changes.extend(planner.create(name, &wanted.kind));
     }

@@ -5,8 +5,8 @@
 //! PostgreSQL's copies alone, except for the slots of a former primary, which would make the
 //! synchronization fail.
 //!
-//! Older versions read slots only at startup, so the agent copies the files and restarts the
-//! standby:
+//! For older versions, and for a consumer's slot without `failover`, the agent copies the files and
+//! restarts the standby, because slots are read only at startup:
 //!
 //! - The database, the output plugin and the required WAL are checked before the shutdown.
 //! - One restart installs all missing slots. The primary creates slots one at a time, so the
@@ -18,10 +18,11 @@
 //!   a time, waiting up to 6 s for a replacement. After 10 s or `2 * loop_wait`, whichever is
 //!   longer, the standby restarts regardless, because the slot would otherwise never become safe.
 
+use super::chain::consumer_slots;
 use super::memory::Copies;
 use super::versions::{CAN_ADVANCE, NATIVE_FAILOVER, major_version};
-use super::wanted;
 use super::wanted::WantedSlots;
+use super::{consumer, wanted};
 use crate::state::update::ViewUpdate;
 use crate::sync::duty::{awaits_sync_release, is_waited_for};
 use crate::{Reason, View};
@@ -43,6 +44,9 @@ const STANDBY_RESTART_ALLOWANCE: Duration = Duration::from_secs(4);
 /// positions.
 const SLOT_CREATION_ALLOWANCE: Duration = Duration::from_secs(10);
 
+/// How long a standby waits for each one that restarts before it.
+const TURN_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// The slots that a running standby must copy, unless it is backing off.
 pub fn needed_copy(
     view: &View,
@@ -50,7 +54,7 @@ pub fn needed_copy(
     running: &RunningServer,
     now: Instant,
 ) -> Option<BTreeMap<String, Decoding>> {
-    if !view.settings.use_slots || view.settings.pause || !needs_file_copy(major_version(running)) {
+    if !view.settings.use_slots || view.settings.pause {
         return None;
     }
     let slots = missing(view, running, &wanted(view, cluster, running, now));
@@ -81,7 +85,27 @@ pub fn next_step(
     now: Instant,
 ) -> CopyStep {
     waits_for_other_slots(view, cluster, running, now)
+        .or_else(|| waits_for_turn(view, cluster, now))
         .unwrap_or_else(|| await_release(view, cluster, now))
+}
+
+/// No operator chooses when a consumer creates its slot, so the standbys restart one at a time.
+fn waits_for_turn(view: &View, cluster: &Cluster, now: Instant) -> Option<CopyStep> {
+    let (copies, earlier) = (
+        &view.slots.copies,
+        consumer::earlier_standbys(view, cluster),
+    );
+    let (member, _) = earlier
+        .iter()
+        .find(|(_, has_finished)| !has_finished && copies.needed_since.is_none())?;
+    let reason = Reason::AwaitingSlotCopyTurn {
+        member: member.name.clone(),
+    };
+    let Some(since) = copies.others_awaited_since else {
+        return Some(CopyStep::Record(ViewUpdate::OtherSlotsAwaited, reason));
+    };
+    let until = since + TURN_TIMEOUT * earlier.len() as u32;
+    (now < until).then_some(CopyStep::Wait(until, reason))
 }
 
 /// The leader creates slots one at a time and may publish the first before the last exists, but one
@@ -208,16 +232,18 @@ pub fn before_start(
     let applies = view.settings.use_slots
         && view.settings.standby_cluster.is_none()
         && view.me.tags.allows_promotion()
-        && needs_file_copy(control.major_version)
         && super::chain::upstream_chain(cluster, &view.me.name, &view.me.tags).is_some();
     let known =
         |name: &String| cluster.status_is_leaders && cluster.status.slots.contains_key(name);
     let here = |name: &String| view.settings.slots.permanent[name].in_standby_cluster != Some(true);
+    let of_consumers = consumer_slots(&view.settings, cluster).filter(|(_, it)| !it.failover);
     let slots: BTreeMap<String, Decoding> = view
         .settings
         .slots
         .logical()
-        .filter(|(name, _)| known(name) && here(name))
+        .filter(|(name, _)| here(name) && needs_file_copy(control.major_version))
+        .chain(of_consumers.map(|(name, it)| (name, &it.decoding)))
+        .filter(|(name, _)| known(name))
         .map(|(name, decoding)| (name.clone(), decoding.clone()))
         .collect();
     (applies && !slots.is_empty()).then(|| Operation::CopySlots {
@@ -249,7 +275,11 @@ fn missing(
         .slots
         .iter()
         .filter_map(|(name, wanted)| match &wanted.kind {
-            SlotKind::Logical(decoding) if wanted.at.is_some() && lacks(name, decoding) => {
+            SlotKind::Logical(decoding)
+                if wanted.at.is_some()
+                    && lacks(name, decoding)
+                    && !wants.is_native(name, major_version(running)) =>
+            {
                 Some((name.clone(), decoding.clone()))
             }
             SlotKind::Logical(_) | SlotKind::Physical => None,
@@ -265,7 +295,10 @@ fn missing(
 fn unpublished(running: &RunningServer, wants: &WantedSlots) -> Vec<String> {
     let here = |name: &String| running.slots.iter().any(|slot| slot.name == *name);
     let unpublished = wants.slots.iter().filter(|(name, wanted)| {
-        matches!(wanted.kind, SlotKind::Logical(_)) && wanted.at.is_none() && !here(name)
+        matches!(wanted.kind, SlotKind::Logical(_))
+            && wanted.at.is_none()
+            && !here(name)
+            && !wants.is_native(name, major_version(running))
     });
     unpublished.map(|(name, _)| name.clone()).collect()
 }

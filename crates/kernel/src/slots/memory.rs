@@ -36,7 +36,7 @@ pub struct Copies {
     pub last: Option<Instant>,
     /// The error of the last attempt.
     pub failed: Option<Error>,
-    /// Since when this standby has been waiting for the other configured slots.
+    /// Since when this standby has been waiting for the other configured slots, or for its turn.
     pub others_awaited_since: Option<Instant>,
     /// Since when this synchronous standby has needed a copy that is known to be possible.
     pub needed_since: Option<Instant>,
@@ -124,6 +124,7 @@ pub struct SlotMemory {
     pub readiness: Readiness,
     /// The standbys that have streamed from this primary.
     pub streamed: Streamed,
+    pub activity: super::consumer::Activity,
     /// Slots that retain more WAL than `slot_wal_warning`.
     pub holding: BTreeSet<String>,
     /// Slot positions from the leader's failsafe requests.
@@ -254,6 +255,7 @@ impl SlotMemory {
     ) -> bool {
         let Some(running) = running else { return false };
         self.streamed.observed(running, at);
+        self.activity.observed(running, at);
         self.check_wal_retention(running, settings.wal_warning);
         let was_restarted = self
             .readiness

@@ -75,6 +75,15 @@ fn of_slot(
             );
             notes.push(note(&slot.name, "unknown", text));
         }
+        Some(_) if wants.of_consumers.contains_key(&slot.name) => {
+            let text = err!(
+                "the slot is invalidated because required WAL or rows have been removed",
+                hint = "drop it with pg_drop_replication_slot(), and reinitialize its consumer"
+            );
+            notes.extend(
+                (slot.lost && !running.in_recovery).then(|| note(&slot.name, "lost", text)),
+            );
+        }
         Some(wanted) => notes.extend(of_wanted(running, slot, &wanted.kind)),
     }
     notes

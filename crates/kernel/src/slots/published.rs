@@ -21,7 +21,9 @@ pub fn status(view: &View, cluster: &Cluster, running: &RunningServer, now: Inst
     let permanent = &view.settings.slots.permanent;
     let position = |slot: &pgherd_types::SeenSlot| {
         let wanted = wants.slots.get(&slot.name)?;
-        let published = kept_for_later || permanent.contains_key(&slot.name);
+        let published = kept_for_later
+            || permanent.contains_key(&slot.name)
+            || wants.of_consumers.contains_key(&slot.name);
         let same_kind = slot.physical == (wanted.kind == SlotKind::Physical);
         Some((slot.name.clone(), slot.position()?)).filter(|_| published && same_kind && !slot.lost)
     };
@@ -37,6 +39,7 @@ pub fn status(view: &View, cluster: &Cluster, running: &RunningServer, now: Inst
     StatusKey {
         slots,
         retain_slots,
+        consumer_slots: super::consumer::current(view, cluster),
         ..status
     }
 }

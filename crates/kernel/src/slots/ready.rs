@@ -19,10 +19,10 @@
 //! fetches it without a restart for a copy that another tool made. If the primary no longer has it,
 //! the copy becomes safe when the consumer has advanced.
 
-use super::chain::{permanent_logical_slots, upstream_chain};
-use super::versions::{NATIVE_FAILOVER, major_version};
-use super::wanted;
+use super::chain::{consumer_slots, permanent_logical_slots, upstream_chain};
+use super::versions::major_version;
 use super::wanted::WantedSlots;
+use super::{consumer, wanted};
 use crate::View;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -46,7 +46,6 @@ pub(super) fn comparison(
     let readiness = &view.slots.readiness;
     let every = SLOT_SAFETY_CHECK_INTERVAL.max(view.settings.loop_wait);
     if !running.in_recovery
-        || major_version(running) >= NATIVE_FAILOVER
         || view.dcs_lost_since.is_some()
         || readiness.requested_at.is_some_and(|at| now < at + every)
     {
@@ -57,6 +56,7 @@ pub(super) fn comparison(
         .filter(|leader| leader.name != view.me.name)?;
     let open = |(name, decoding): &(&String, &Decoding)| {
         !readiness.is_safe(name)
+            && !wants.is_native(name, major_version(running))
             && running
                 .slots
                 .iter()
@@ -85,10 +85,15 @@ fn logical(wants: &WantedSlots) -> impl Iterator<Item = (&String, &Decoding)> {
         })
 }
 
-/// The permanent logical slots that are known to exist: the next leader must have them.
+/// The logical slots that are known to exist: the next leader must have them.
 pub fn required_slots(settings: &Settings, cluster: &Cluster) -> BTreeSet<String> {
     let known = |name: &String| cluster.status.slots.contains_key(name);
     permanent_logical_slots(settings)
+        .chain(
+            consumer_slots(settings, cluster)
+                .filter(|(_, it)| !it.is_idle)
+                .map(|(name, _)| name),
+        )
         .filter(|name| known(name))
         .cloned()
         .collect()
@@ -110,6 +115,12 @@ pub fn needed(view: &View, cluster: &Cluster) -> BTreeSet<String> {
             .filter(|name| has(name))
             .cloned(),
     );
+    let of_consumers = consumer::current(view, cluster).into_iter();
+    slots.extend(
+        of_consumers
+            .filter(|(_, it)| !it.is_idle)
+            .map(|(name, _)| name),
+    );
     slots
 }
 
@@ -117,6 +128,7 @@ pub fn needed(view: &View, cluster: &Cluster) -> BTreeSet<String> {
 fn obstacle(
     view: &View,
     running: &RunningServer,
+    wants: &WantedSlots,
     name: &str,
     decoding: &Decoding,
 ) -> Option<Error> {
@@ -135,7 +147,7 @@ fn obstacle(
     if slot.lost {
         return Some(err!("required WAL or rows have been removed"));
     }
-    if major_version(running) >= NATIVE_FAILOVER {
+    if wants.is_native(name, major_version(running)) {
         return (!slot.synced)
             .then(|| err!("PostgreSQL does not synchronize the slot with the primary"));
     }
@@ -195,7 +207,10 @@ pub(super) fn unsafe_in_promotion(
     let wants = wanted(view, cluster, running, now);
     logical(&wants)
         .filter_map(|(name, decoding)| {
-            Some((name.clone(), obstacle(view, running, name, decoding)?))
+            Some((
+                name.clone(),
+                obstacle(view, running, &wants, name, decoding)?,
+            ))
         })
         .collect()
 }
@@ -208,7 +223,7 @@ pub fn safe(view: &View, now: Instant) -> BTreeSet<String> {
     };
     let wants = wanted(view, cluster, running, now);
     let usable = |(name, decoding): &(&String, &Decoding)| match running.in_recovery {
-        true => obstacle(view, running, name, decoding).is_none(),
+        true => obstacle(view, running, &wants, name, decoding).is_none(),
         false => running
             .slots
             .iter()

@@ -1,14 +1,15 @@
 //! Computes the slots that this node should have.
 
 use super::chain::{can_cascade, upstream_chain};
-use super::versions::{CAN_ADVANCE, major_version};
+use super::consumer;
+use super::versions::{CAN_ADVANCE, NATIVE_FAILOVER, major_version};
 use crate::View;
 use alloc::borrow::ToOwned;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use pgherd_types::{
-    Cluster, Instant, Lsn, Member, RunningServer, SlotKind, SlotNote, Timeline, err,
+    Cluster, ConsumerSlot, Instant, Lsn, Member, RunningServer, SlotKind, SlotNote, Timeline, err,
 };
 
 /// A slot that should exist here.
@@ -26,6 +27,15 @@ pub struct WantedSlots {
     pub slots: BTreeMap<String, WantedSlot>,
     /// Configured slots that cannot be created.
     pub refused: Vec<SlotNote>,
+    /// Those of `slots` that consumers have created.
+    pub of_consumers: BTreeMap<String, ConsumerSlot>,
+}
+
+impl WantedSlots {
+    /// Whether PostgreSQL synchronizes this logical slot. Otherwise the agent copies its file.
+    pub fn is_native(&self, slot: &str, version: u32) -> bool {
+        version >= NATIVE_FAILOVER && self.of_consumers.get(slot).is_none_or(|it| it.failover)
+    }
 }
 
 pub fn wanted(
@@ -51,6 +61,7 @@ pub fn wanted(
     finder.members(&mut wants);
     finder.absent_members(&mut wants, now);
     finder.permanent(&mut wants);
+    finder.of_consumers(&mut wants);
     wants
 }
 
@@ -182,6 +193,28 @@ impl Finder<'_> {
                     wants.slots.insert(name.clone(), wanted);
                 }
             }
+        }
+    }
+
+    fn of_consumers(&self, wants: &mut WantedSlots) {
+        let me = &self.view.me;
+        let keeps_copies = me.tags.allows_promotion()
+            && upstream_chain(self.cluster, &me.name, &me.tags).is_some();
+        if !self.is_default_upstream && !keeps_copies {
+            return;
+        }
+        for (name, slot) in consumer::current(self.view, self.cluster) {
+            if let Some(note) = self.cannot_be_logical(&name) {
+                wants.refused.push(note);
+                continue;
+            }
+            let wanted = WantedSlot {
+                kind: SlotKind::Logical(slot.decoding.clone()),
+                at: self.known_position(&name, None),
+                used_here: Some(self.is_default_upstream),
+            };
+            wants.slots.insert(name.clone(), wanted);
+            wants.of_consumers.insert(name, slot);
         }
     }
 

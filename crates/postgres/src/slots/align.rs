@@ -32,6 +32,13 @@ pub async fn align(
         })
         .await?;
     }
+    if !target.release.is_empty() {
+        let release = Vec::from_iter(target.release.clone());
+        update_managed(server, move |server| {
+            server.managed_slots.remove(&server.state, &release)
+        })
+        .await?;
+    }
     let mut sessions = Sessions {
         server,
         open: BTreeMap::new(),

@@ -1,4 +1,4 @@
-//! Reads some fields of a slot's `state` file. PostgreSQL 11 to 16 have them at the same offsets.
+//! Reads some fields of a slot's `state` file. PostgreSQL 11 to 18 have them at the same offsets.
 //! pgherd does not use a file with another format.
 
 use pgherd_types::{Lsn, Result, bail};

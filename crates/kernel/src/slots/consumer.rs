@@ -1,0 +1,172 @@
+//! With `failover_consumer_slots`, the logical slots that consumers create fail over like permanent
+//! ones. The primary lists them in the `status` key, and the standbys keep copies of those listed.
+//!
+//! On a primary, such a slot belongs to its consumer: the agent neither creates nor drops it. A
+//! promoted standby therefore removes its copies from the record of managed slots, and a former
+//! primary adds them once another member is the leader.
+
+use super::chain::{consumer_slots, upstream_chain};
+use crate::View;
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::time::Duration;
+use pgherd_types::{
+    Cluster, ConsumerSlot, Decoding, Instant, Lsn, Member, RunningServer, SeenSlot,
+};
+
+/// A copy may become safe only when its consumer advances. `slot_unsafe` is reported before this time.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(900);
+
+/// The position of each logical slot of a primary, and when it was first seen.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Activity(BTreeMap<String, (Lsn, Instant)>);
+
+impl Activity {
+    pub(super) fn observed(&mut self, running: &RunningServer, at: Instant) {
+        let entry = |slot: &SeenSlot| {
+            let position = slot.confirmed.filter(|_| !running.in_recovery)?;
+            let unchanged = self
+                .0
+                .get(&slot.name)
+                .filter(|(known, _)| *known == position);
+            Some((slot.name.clone(), *unchanged.unwrap_or(&(position, at))))
+        };
+        self.0 = running.slots.iter().filter_map(entry).collect();
+    }
+}
+
+/// A primary's own slots, or else the listed ones.
+pub(crate) fn current(view: &View, cluster: &Cluster) -> BTreeMap<String, ConsumerSlot> {
+    let settings = &view.settings;
+    let Some(primary) = view
+        .running()
+        .filter(|it| !it.in_recovery && settings.adopts_slots())
+    else {
+        return consumer_slots(settings, cluster)
+            .map(|(name, slot)| (name.clone(), slot.clone()))
+            .collect();
+    };
+    // A managed slot that is not listed was removed from `slots`, or dropped on the former primary.
+    let is_consumers = |slot: &&SeenSlot| {
+        (!slot.managed || cluster.status.consumer_slots.contains_key(&slot.name))
+            && !slot.synchronizes_table()
+            && !settings.slots.permanent.contains_key(&slot.name)
+            && !settings.slots.ignore.iter().any(|it| it.matches(slot))
+    };
+    let describe = |slot: &SeenSlot| {
+        // A slot has no position until its creation is complete.
+        slot.confirmed?;
+        let (database, plugin) = slot.database.clone().zip(slot.plugin.clone())?;
+        let moved = view.slots.activity.0.get(&slot.name);
+        let is_idle = slot.lost
+            || moved.is_some_and(|(_, at)| view.postgres.when() >= Some(*at + IDLE_TIMEOUT));
+        let described = ConsumerSlot {
+            decoding: Decoding { database, plugin },
+            failover: slot.failover,
+            is_idle,
+        };
+        Some((slot.name.clone(), described))
+    };
+    primary
+        .slots
+        .iter()
+        .filter(is_consumers)
+        .filter_map(describe)
+        .collect()
+}
+
+/// For the member key: the listed slots that exist here. `None` if there are none to copy.
+pub(crate) fn present(view: &View) -> Option<Vec<String>> {
+    let mut names = consumer_slots(&view.settings, view.cluster.get()?)
+        .map(|(name, _)| name)
+        .peekable();
+    names.peek()?;
+    let slots = view.running().map_or(&[][..], |it| &it.slots);
+    Some(
+        names
+            .filter(|name| slots.iter().any(|it| it.name == **name))
+            .cloned()
+            .collect(),
+    )
+}
+
+/// Standbys restart for their copies in the order of their names. Returns those before this one,
+/// and whether each has finished.
+pub(super) fn earlier_standbys<'c>(view: &View, cluster: &'c Cluster) -> Vec<(&'c Member, bool)> {
+    let copied = Vec::from_iter(
+        consumer_slots(&view.settings, cluster).filter(|(_, it)| !it.failover && !it.is_idle),
+    );
+    let is_earlier = |it: &&Member| {
+        !copied.is_empty()
+            && it.name < view.me.name
+            && !cluster.is_led_by(&it.name)
+            && it.doc.tags.allows_promotion()
+            && upstream_chain(cluster, &it.name, &it.doc.tags).is_some()
+    };
+    let has_finished = |it: &Member| {
+        let present = it.doc.consumer_slots.as_deref().unwrap_or_default();
+        it.doc.is_streaming() && copied.iter().all(|(name, _)| present.contains(name))
+    };
+    cluster
+        .members
+        .values()
+        .filter(is_earlier)
+        .map(|it| (it, has_finished(it)))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::slots::{needed, plan};
+    use crate::testing::*;
+
+    fn with_slot(name: &str, managed: bool) -> View {
+        let slot = SeenSlot {
+            name: name.into(),
+            database: Some("shop".into()),
+            plugin: Some("pgoutput".into()),
+            confirmed: Some(Lsn(500)),
+            managed,
+            ..SeenSlot::default()
+        };
+        let case = primary().with_view(|it| it.settings.slots.adopts = true);
+        case.with_server(|it| it.slots = vec![slot]).build().0
+    }
+
+    #[test]
+    fn only_the_slots_of_consumers_are_listed() {
+        for (name, managed, count) in [
+            ("cdc", false, 1),
+            ("cdc", true, 0),
+            ("pg_1_sync_2_3", false, 0),
+        ] {
+            let view = with_slot(name, managed);
+            assert_eq!(current(&view, view.cluster.get().unwrap()).len(), count);
+        }
+    }
+
+    #[test]
+    fn a_primary_releases_its_copy_and_does_not_recreate_a_dropped_slot() {
+        let former = with_slot("cdc", false);
+        let mut cluster = Cluster::clone(former.cluster.get().unwrap());
+        cluster.status.consumer_slots = current(&former, &cluster);
+        let target =
+            |view: View| plan(&view, &cluster, view.running().unwrap(), view.began).unwrap();
+        assert!(target(with_slot("cdc", true)).release.contains("cdc"));
+        let dropped = target(with_slot("other", false));
+        assert!(dropped.changes.iter().all(|it| it.slot() != "cdc"));
+        assert!(dropped.claim.is_empty());
+    }
+
+    #[test]
+    fn an_idle_slot_is_not_required_for_a_switchover() {
+        let mut view = with_slot("cdc", false);
+        let (state, at) = (view.postgres.get().unwrap().clone(), view.began);
+        view.slots.activity.observed(state.running().unwrap(), at);
+        assert_eq!(needed(&view, view.cluster.get().unwrap()).len(), 1);
+        view.postgres = crate::Seen::At(state, at + IDLE_TIMEOUT);
+        assert_eq!(needed(&view, view.cluster.get().unwrap()).len(), 0);
+    }
+}
