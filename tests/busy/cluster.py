@@ -4,13 +4,14 @@ import contextlib
 import json
 import os
 import signal
+import subprocess
 import time
 from pathlib import Path
 
 from harness.clients import INSERT_ROW, Ack, Pacing, Writers, create_ledger, missing_rows
 from harness.config import Config
 from harness.init_cluster import InitCluster
-from harness.network import Network
+from harness.network import Network, entered
 from harness.node import Node
 from harness.products import Product
 from harness.wait import wait_until
@@ -27,6 +28,8 @@ class BusyCluster(InitCluster):
     def __init__(self, home: Path, pgherd: Product, network: Network, layout: str, version: int) -> None:
         super().__init__(home, pgherd, LAYOUTS[layout], network)
         self._bin_dir = Path(os.environ[f"PGHERD_TEST_POSTGRES_{version}"]).parent
+        # Additions to the maps in each node's section `postgresql`.
+        self.local: dict[Node, Config] = {}
         statement = f"{INSERT_ROW} RETURNING current_setting('synchronous_standby_names')"
         pacing = Pacing(after_success=0.02, after_standby=0.1, after_failure=0.2)
         self.writers = Writers(self.local_targets(), pacing=pacing, statement=statement)
@@ -35,8 +38,9 @@ class BusyCluster(InitCluster):
         config = super().node_config(node)
         if node in self.witnesses:
             return config
+        local = {key: config["postgresql"][key] | value for key, value in self.local.get(node, {}).items()}
         # The debug log has the reason ids.
-        return config | {"log": {"level": "DEBUG"}, "postgresql": config["postgresql"] | {"bin_dir": self._bin_dir}}
+        return config | {"log": {"level": "DEBUG"}, "postgresql": config["postgresql"] | local | {"bin_dir": self._bin_dir}}
 
     def bootstrap(self, **dynamic: object) -> Node:
         """Starts the cluster and the writers, and returns the primary once any machine can fail."""
@@ -106,10 +110,24 @@ class BusyCluster(InitCluster):
         names = [other.name for other in self.others(node)]
         return self.network.ports_blocked([node.name], names, range(node.port, node.port + 1), sides=["dport"])
 
+    def local_cli(self, node: Node, *arguments: str) -> subprocess.CompletedProcess[str]:
+        """Runs a command on the node's own host, where it can connect to PostgreSQL."""
+        with entered(self.network.namespace(node.name)):
+            return self.cli(*arguments, node=node)
+
     def problems(self, node: Node) -> set[tuple[str, str | None]]:
         """The id and the member of each problem that `pgherd status` reports on a node."""
         summary = json.loads(self.cli("status", "--format", "json", node=node).stdout)
         return {(problem["id"], problem.get("member")) for problem in summary["problems"]}
+
+    def wait_for_problem(self, node: Node, problem: str, member: Node) -> list[str]:
+        """Returns the texts once `pgherd status` on `node` reports this problem of `member`."""
+
+        def texts() -> list[str]:
+            summary = json.loads(self.cli("status", "--format", "json", node=node).stdout)
+            return [it["text"] for it in summary["problems"] if (it["id"], it.get("member")) == (problem, member.name)]
+
+        return wait_until(f"{member} has the problem {problem}", texts, interval=0.5)
 
 
 def crash_backend(node: Node) -> None:

@@ -1,0 +1,55 @@
+"""With the defaults of `init`, a logical slot that its consumer has created follows the primary."""
+
+import re
+
+import pytest
+
+from harness.wait import wait_until
+
+from .cluster import SHORT_TTL
+from .variants import variants
+
+
+def logical_slots(node) -> set[str]:
+    return {name for (name,) in node.query("SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical'")}
+
+
+@variants("quorum", quorum_pg18=pytest.mark.smoke)
+def test_a_consumer_misses_no_row_in_a_rolling_restart_or_a_failover(cluster) -> None:
+    primary = cluster.bootstrap(**SHORT_TTL, postgresql={"parameters": {"wal_level": "logical"}})
+    primary.query("CREATE TABLE orders (id serial)")
+    arguments = {"copied": ""}
+    if primary.scalar("SELECT current_setting('server_version_num')::int >= 170000"):
+        arguments["native"] = ", failover => true"
+    for name, more in arguments.items():
+        primary.query(f"SELECT pg_create_logical_replication_slot('{name}', 'test_decoding'{more})")
+    received = {name: set() for name in arguments}
+
+    def consume_until_safe(primary) -> None:
+        def is_safe() -> bool:
+            primary.query("CHECKPOINT")
+            for name, ids in received.items():
+                changes = primary.query(f"SELECT data FROM pg_logical_slot_get_changes('{name}', NULL, NULL)")
+                ids.update(map(int, re.findall(r"orders: INSERT: id\[integer\]:(\d+)", str(changes))))
+            return all(set(node.rest.get("/patroni").json()["pgherd"].get("safe_slots", ())) == set(arguments) for node in cluster.others(primary))
+
+        wait_until("all copies are safe", is_safe, interval=1)
+
+    consume_until_safe(primary)
+    cluster.assert_commits_waited()
+    first, second = cluster.others(primary)
+    assert f"waiting for {first.name} to copy the logical slots first" in second.log_file.read_text()
+    primary.query("INSERT INTO orders SELECT FROM generate_series(1, 100)")
+    cluster.cli("restart", cluster.scope, "--rolling", "--force").check_returncode()
+    primary = cluster.assert_recovers()
+    consume_until_safe(primary)
+    primary.query("INSERT INTO orders SELECT FROM generate_series(1, 100)")
+    with primary.vanished():
+        cluster.wait_for_writes()
+    primary = cluster.assert_recovers()
+    consume_until_safe(primary)
+    assert {len(ids) for ids in received.values()} == {200}
+
+    for name in arguments:
+        primary.query(f"SELECT pg_drop_replication_slot('{name}')")
+    wait_until("the copies are dropped", lambda: not any(map(logical_slots, cluster.nodes)))
