@@ -6,7 +6,7 @@ NAME = failover
 FORMAT = deb
 
 SUITES = default extended all contract explore nightly long walk versions packages image install \
-	alerts api backups busy chaos compat disks hosts managed manual net restore smoke soak stores ui upgrade watchdog
+	alerts api backups busy chaos compat disks drivers hosts managed manual net restore smoke soak stores ui upgrade watchdog
 # Every suite that .ci/run omits, or those in ONLY.
 NIGHTLY = $(or $(ONLY),$(filter-out default extended all contract smoke nightly,$(SUITES)))
 BENCHMARKS = failover handover early idle defaults api etcd outage layouts disturbances pgbouncer workload
@@ -93,7 +93,7 @@ image: dist
 .PHONY: $(addprefix prepare-,$(SUITES))
 
 $(addprefix test-,$(SUITES)): test-%: prepare-%
-$(addprefix prepare-,alerts backups busy chaos disks hosts managed manual net): debug
+$(addprefix prepare-,alerts backups busy chaos disks drivers hosts managed manual net): debug
 $(addprefix prepare-,api compat restore soak stores ui upgrade watchdog): build
 prepare-image prepare-packages: dist
 prepare-long prepare-versions prepare-walk: deps
@@ -147,7 +147,7 @@ test-install:
 	sh scripts/install-deps git iproute2
 	CARGO="$(CARGO)" sh tests/packages/cargo-install
 
-test-alerts test-backups test-busy test-disks test-hosts test-managed test-manual: test-%:
+test-alerts test-backups test-busy test-disks test-drivers test-hosts test-managed test-manual: test-%:
 	$(test_env) sh scripts/test-system $* --program $(TARGET)/debug/pgherd
 
 test-net: test-%:
