@@ -53,3 +53,38 @@ def test_a_consumer_misses_no_row_in_a_rolling_restart_or_a_failover(cluster) ->
     for name in arguments:
         primary.query(f"SELECT pg_drop_replication_slot('{name}')")
     wait_until("the copies are dropped", lambda: not any(map(logical_slots, cluster.nodes)))
+
+
+@variants("witness", witness_pg15=pytest.mark.smoke)
+def test_only_an_operator_restarts_the_last_synchronous_standby(cluster) -> None:
+    primary = cluster.bootstrap(**SHORT_TTL, postgresql={"parameters": {"wal_level": "logical"}})
+    (standby,) = cluster.others(primary)
+    primary.query("SELECT pg_create_logical_replication_slot('cdc', 'test_decoding')")
+    assert "run pgherd restart" in cluster.wait_for_problem(primary, "slot_warning", standby)[0]
+    cluster.assert_commits_waited()
+    cluster.cli("restart", cluster.scope, "--rolling", "--force").check_returncode()
+    assert cluster.assert_recovers() is standby
+    assert logical_slots(standby) == {"cdc"}
+
+    primary.terminate()
+    standby.query("SELECT pg_drop_replication_slot('cdc')")
+    primary.start()
+    wait_until("the former primary drops its copy", lambda: not logical_slots(primary))
+
+
+@variants("witness")
+def test_a_slot_without_a_copy_stays_behind_and_is_not_adopted_again(cluster) -> None:
+    primary = cluster.bootstrap(**SHORT_TTL, postgresql={"parameters": {"wal_level": "logical"}})
+    (standby,) = cluster.others(primary)
+    native = ", failover => true" if primary.scalar("SELECT current_setting('server_version_num')::int >= 170000") else ""
+    primary.query(f"SELECT pg_create_logical_replication_slot('cdc', 'test_decoding'{native})")
+    wait_until("the slot is listed", lambda: "pgherd_consumer_slots" in cluster.json_key("status"))
+    primary.terminate()
+    primary.start()
+    assert cluster.assert_recovers() is standby
+    cluster.wait_for_problem(standby, "slot_left_behind", primary)
+    cluster.cli("switchover", "--force").check_returncode()
+    assert cluster.assert_recovers() is primary
+    primary.wait_for_lease_renewals(2)
+    assert "pgherd_consumer_slots" not in cluster.json_key("status")
+    cluster.wait_for_problem(standby, "slot_left_behind", primary)

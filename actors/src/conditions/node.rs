@@ -40,7 +40,7 @@ pgherd_conditions::conditions! {
         is_logged: false,
     }
     /// A replication slot is invalidated, differs from its configuration, cannot exist on this
-    /// server, or retains more than `slot_wal_warning`.
+    /// server, awaits a restart, or retains more than `slot_wal_warning`.
     SLOT_WARNING {
         id: "slot_warning",
         severity: Warning,
@@ -65,8 +65,8 @@ pgherd_conditions::conditions! {
         remedy: "run pgherd edit-config -s failover_consumer_slots=true, or list it in ignore_slots",
         is_logged: false,
     }
-    /// A standby has an unused logical slot that pgherd does not manage, usually from its time as
-    /// the primary.
+    /// A member has an unused logical slot that pgherd does not manage, usually from an earlier
+    /// term as the primary.
     SLOT_LEFT_BEHIND {
         id: "slot_left_behind",
         severity: Warning,

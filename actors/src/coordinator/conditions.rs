@@ -56,7 +56,7 @@ pub fn update(reason: &Reason, status: &NodeStatus) {
     WATCHDOG_UNUSABLE.set(status.watchdog_failed.then_some(NO_WATCHDOG));
     DCS_FAILURE.set_all(status.dcs_survey.failures.iter().enumerate());
     slot_log::update_conditions(&status.slot_notes);
-    slot_log::update_unmanaged(&status.slot_notes, status.running());
+    slot_log::update_unmanaged(status);
     BACKUP_UNCONFIGURED.set(
         status.cluster.as_ref().and_then(|(cluster, _)| {
             backup_unconfigured(cluster, cluster.members.get(&status.name)?)

@@ -2,7 +2,7 @@
 //! logical slots are Patroni's, because tools match them.
 
 use crate::conditions::node::{SLOT_LEFT_BEHIND, SLOT_NOT_REPLICATED, SLOT_UNSAFE, SLOT_WARNING};
-use pgherd_types::{RunningServer, SeenSlot, SlotNote, err};
+use pgherd_types::{NodeStatus, SeenSlot, SlotNote, err};
 use std::collections::BTreeSet;
 
 /// A logical slot of a standby that is not safe to use yet. This is normal and takes a while.
@@ -71,17 +71,19 @@ pub(super) fn update_conditions(notes: &[SlotNote]) {
 }
 
 /// Reports the logical slots that do not follow the primary.
-pub(super) fn update_unmanaged(notes: &[SlotNote], server: Option<&RunningServer>) {
+pub(super) fn update_unmanaged(status: &NodeStatus) {
+    let (notes, adopts) = (&status.slot_notes, status.settings.adopts_slots());
     let is_unknown = |name: &str| {
         notes
             .iter()
             .any(|it| it.slot == name && it.state == "unknown")
     };
-    let slots = |in_recovery: bool| {
-        let all = server
-            .filter(|it| it.in_recovery == in_recovery)
-            .into_iter()
-            .flat_map(|it| &it.slots);
+    // A primary that adopts slots leaves out only those from an earlier term.
+    let slots = |is_left: bool| {
+        let server = status
+            .running()
+            .filter(|it| (it.in_recovery || adopts) == is_left);
+        let all = server.into_iter().flat_map(|it| &it.slots);
         all.filter(|it| !it.physical && !it.synchronizes_table() && is_unknown(&it.name))
     };
     SLOT_NOT_REPLICATED.set_all(slots(false).map(|SeenSlot { name, .. }| {

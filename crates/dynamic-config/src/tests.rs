@@ -144,7 +144,15 @@ fn rows() -> Vec<Row> {
     ]
     .map(switch)
     .into();
-    rows.extend(["manage_synchronized_standby_slots", "drop_unknown_slots"].map(switch));
+    rows.extend(
+        [
+            "manage_synchronized_standby_slots",
+            "drop_unknown_slots",
+            "failover_consumer_slots",
+            "analyze_after_promotion",
+        ]
+        .map(switch),
+    );
     rows.extend(
         [
             "postgresql.use_pg_rewind",

@@ -33,6 +33,7 @@
 //! Reading order: `wanted`, `changes`, `published`, `chain`, `memory`, `copy`, `ready`,
 //! `consumer`, `waited_for`, `notes`.
 
+mod activity;
 mod chain;
 mod changes;
 pub(crate) mod consumer;

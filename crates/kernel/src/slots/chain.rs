@@ -118,6 +118,9 @@ pub fn can_sync_natively(view: &View) -> Option<bool> {
     let has_conflict = running
         .slots
         .iter()
+        .filter(|slot| {
+            !view.settings.adopts_slots() || cluster.status.slots.contains_key(&slot.name)
+        })
         .any(|slot| slot.failover && !slot.synced);
     let streams_from_leader =
         upstream_chain(cluster, &view.me.name, &view.me.tags).is_some_and(|chain| chain.is_empty());

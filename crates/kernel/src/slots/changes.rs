@@ -43,7 +43,7 @@ pub(super) fn changes(
             Some(_) if of_consumer.is_some() && !running.in_recovery => target
                 .release
                 .extend(slot.managed.then(|| slot.name.clone())),
-            Some(_) if of_consumer.is_some() && !led_by_another => {}
+            Some(_) if of_consumer.is_some() && (!led_by_another || awaits_list) => {}
             Some(_) if of_consumer.is_some_and(|it| it.failover) && !slot.failover => target
                 .changes
                 .extend(planner.drop(slot, "PostgreSQL now synchronizes it")),
@@ -103,7 +103,9 @@ impl Planner<'_> {
             .ignore
             .iter()
             .any(|matcher| matcher.matches(slot));
-        if ignored || slot.synced {
+        // The leader lacks this slot of a consumer, so it may have the only pending changes.
+        let is_left_behind = self.view.settings.adopts_slots() && slot.failover && !slot.managed;
+        if ignored || slot.synced || is_left_behind {
             return;
         }
         if let Some(change) = self.drop_conflicting(slot) {

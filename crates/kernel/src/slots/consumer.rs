@@ -10,31 +10,7 @@ use crate::View;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::time::Duration;
-use pgherd_types::{
-    Cluster, ConsumerSlot, Decoding, Instant, Lsn, Member, RunningServer, SeenSlot,
-};
-
-/// A copy may become safe only when its consumer advances. `slot_unsafe` is reported before this time.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(900);
-
-/// The position of each logical slot of a primary, and when it was first seen.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Activity(BTreeMap<String, (Lsn, Instant)>);
-
-impl Activity {
-    pub(super) fn observed(&mut self, running: &RunningServer, at: Instant) {
-        let entry = |slot: &SeenSlot| {
-            let position = slot.confirmed.filter(|_| !running.in_recovery)?;
-            let unchanged = self
-                .0
-                .get(&slot.name)
-                .filter(|(known, _)| *known == position);
-            Some((slot.name.clone(), *unchanged.unwrap_or(&(position, at))))
-        };
-        self.0 = running.slots.iter().filter_map(entry).collect();
-    }
-}
+use pgherd_types::{Cluster, ConsumerSlot, Decoding, Member, SeenSlot};
 
 /// A primary's own slots, or else the listed ones.
 pub(crate) fn current(view: &View, cluster: &Cluster) -> BTreeMap<String, ConsumerSlot> {
@@ -47,9 +23,10 @@ pub(crate) fn current(view: &View, cluster: &Cluster) -> BTreeMap<String, Consum
             .map(|(name, slot)| (name.clone(), slot.clone()))
             .collect();
     };
-    // A managed slot that is not listed was removed from `slots`, or dropped on the former primary.
+    // An older slot that is not listed was removed from `slots`, or dropped on another primary.
     let is_consumers = |slot: &&SeenSlot| {
-        (!slot.managed || cluster.status.consumer_slots.contains_key(&slot.name))
+        let is_new = !slot.managed && !view.slots.activity.is_inherited(&slot.name);
+        (is_new || cluster.status.consumer_slots.contains_key(&slot.name))
             && !slot.synchronizes_table()
             && !settings.slots.permanent.contains_key(&slot.name)
             && !settings.slots.ignore.iter().any(|it| it.matches(slot))
@@ -58,9 +35,11 @@ pub(crate) fn current(view: &View, cluster: &Cluster) -> BTreeMap<String, Consum
         // A slot has no position until its creation is complete.
         slot.confirmed?;
         let (database, plugin) = slot.database.clone().zip(slot.plugin.clone())?;
-        let moved = view.slots.activity.0.get(&slot.name);
         let is_idle = slot.lost
-            || moved.is_some_and(|(_, at)| view.postgres.when() >= Some(*at + IDLE_TIMEOUT));
+            || view
+                .slots
+                .activity
+                .is_idle(&slot.name, view.postgres.when()?);
         let described = ConsumerSlot {
             decoding: Decoding { database, plugin },
             failover: slot.failover,
@@ -119,8 +98,10 @@ pub(super) fn earlier_standbys<'c>(view: &View, cluster: &'c Cluster) -> Vec<(&'
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::slots::activity::IDLE_TIMEOUT;
     use crate::slots::{needed, plan};
     use crate::testing::*;
+    use pgherd_types::Lsn;
 
     fn with_slot(name: &str, managed: bool) -> View {
         let slot = SeenSlot {

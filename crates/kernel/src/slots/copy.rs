@@ -57,9 +57,44 @@ pub fn needed_copy(
     if !view.settings.use_slots || view.settings.pause {
         return None;
     }
-    let slots = missing(view, running, &wanted(view, cluster, running, now));
+    let wants = wanted(view, cluster, running, now);
+    let slots = missing(view, running, &wants);
+    let is_postponed = slots.len() == postponed(view, cluster, &slots, &wants).count();
     let waits = view.slots.next_copy_at().is_some_and(|at| now < at);
-    (!slots.is_empty() && !waits).then_some(slots)
+    (!is_postponed && !waits).then_some(slots)
+}
+
+/// An application must not be able to make commits asynchronous. Without a replacement, a standby
+/// therefore copies a consumer's slot only after it has been restarted for another reason.
+fn postponed<'s>(
+    view: &View,
+    cluster: &Cluster,
+    missing: &'s BTreeMap<String, Decoding>,
+    wants: &WantedSlots,
+) -> impl Iterator<Item = &'s String> {
+    missing.keys().filter(move |name| {
+        wants.of_consumers.contains_key(*name)
+            && view.settings.sync_mode() != SyncMode::Off
+            && is_waited_for(view)
+            && !has_streaming_replacement(view, cluster)
+            && !view.slots.copies.listed_at_start.contains(*name)
+    })
+}
+
+/// The postponed slots that need an operator, because no replacement is about to return.
+pub(super) fn awaiting_restart(
+    view: &View,
+    cluster: &Cluster,
+    running: &RunningServer,
+    wants: &WantedSlots,
+) -> Vec<String> {
+    let mut others = cluster.other_members(&view.me.name);
+    if others.any(|it| !cluster.is_led_by(&it.name) && !it.doc.is_running()) {
+        return Vec::new();
+    }
+    postponed(view, cluster, &missing(view, running, wants), wants)
+        .cloned()
+        .collect()
 }
 
 /// What a standby that needs slot copies does next.

@@ -42,6 +42,8 @@ pub struct Copies {
     pub needed_since: Option<Instant>,
     /// When this standby requested its removal from the synchronous set for the copy.
     pub release_requested_at: Option<Instant>,
+    /// The consumers' slots that existed when PostgreSQL was restarted, until the next attempt.
+    pub listed_at_start: BTreeSet<String>,
 }
 
 impl Copies {
@@ -124,7 +126,7 @@ pub struct SlotMemory {
     pub readiness: Readiness,
     /// The standbys that have streamed from this primary.
     pub streamed: Streamed,
-    pub activity: super::consumer::Activity,
+    pub activity: super::activity::Activity,
     /// Slots that retain more WAL than `slot_wal_warning`.
     pub holding: BTreeSet<String>,
     /// Slot positions from the leader's failsafe requests.
@@ -189,6 +191,7 @@ impl SlotMemory {
     pub(crate) fn copy_ended(&mut self, end: &OperationEnd) {
         self.copies.clear_pending();
         self.copies.failed = end.failure().cloned();
+        self.copies.listed_at_start.clear();
     }
 
     /// A failed check counts as a failed attempt.

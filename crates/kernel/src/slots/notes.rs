@@ -3,7 +3,7 @@
 
 use super::versions::major_version;
 use super::wanted::WantedSlots;
-use super::{unsafe_slots, wanted};
+use super::{copy, unsafe_slots, wanted};
 use crate::View;
 use alloc::borrow::ToOwned;
 use alloc::vec::Vec;
@@ -26,6 +26,14 @@ pub fn notes(view: &View, now: Instant) -> Vec<SlotNote> {
             .flat_map(|slot| of_slot(view, running, &wants, slot)),
     );
     notes.extend(failing(view, running));
+    for name in copy::awaiting_restart(view, cluster, running, &wants) {
+        let text = err!(
+            "it does not fail over yet, because its copy needs a restart of the only synchronous standby",
+            hint = "run pgherd restart for {}; commits do not wait for it meanwhile",
+            view.me.name
+        );
+        notes.push(note(&name, "needs-restart", text));
+    }
     notes.extend(not_safe(view, cluster, running, now));
     notes.sort();
     notes
@@ -63,7 +71,7 @@ fn of_slot(
     match wants.slots.get(&slot.name) {
         None if slot.managed
             || ignored
-            || slot.failover
+            || (slot.failover && !settings.adopts)
             || slot.synced
             || settings.drop_unknown => {}
         None => {
