@@ -69,6 +69,9 @@ def test_an_unfit_standby_leaves_the_quorum_and_loses_the_early_failover(cluster
     wait_until("only the fit standby is synchronous", lambda: cluster.synchronous_standbys() == [fit])
     with primary.vanished():
         assert cluster.wait_for_writes() is fit
+    cluster.wait_healthy()
+    cluster.cli("switchover", "--candidate", unfit.name, "--allow-unfit", "--force").check_returncode()
+    assert cluster.wait_for_writes() is unfit
     install_library(unfit)
     cluster.assert_recovers()
 

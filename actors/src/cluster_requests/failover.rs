@@ -29,7 +29,14 @@ pub(super) async fn perform(access: &Access, request: RequestFailover) -> Result
         settings,
     } = access.cluster().await?;
     let is_last_resort = request.leader.is_none() && !leader_serves(access, &cluster).await;
-    if request.scheduled_at.is_none() {
+    // Such a candidate joins the quorum when the leader sees the request, so the leader validates it.
+    let joins_quorum = request.allow_unfit
+        && settings.sync_mode() == pgherd_types::SyncMode::Quorum
+        && request
+            .candidate
+            .as_ref()
+            .is_some_and(|it| cluster.prefers_another_host(it));
+    if request.scheduled_at.is_none() && !joins_quorum {
         let members = candidates(&request, &cluster, &settings)?;
         let reports = probe(access, &members, request.action).await;
         judge(&request, &cluster, &settings, &reports, is_last_resort)?;

@@ -1,6 +1,6 @@
 //! What the databases need from a member's host, apart from WAL.
 
-use crate::{Cluster, MemberName, Revision};
+use crate::{Cluster, FailoverKey, Member, MemberName, Revision};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,6 +36,20 @@ impl Cluster {
     /// A member that reports nothing has no known defect.
     pub fn defect_count(&self, member: &MemberName) -> usize {
         self.host_of(member).map_or(0, |it| it.defects.len())
+    }
+
+    /// Whether a standby with a better host is available, and no operator has chosen this member.
+    pub fn prefers_another_host(&self, member: &MemberName) -> bool {
+        let is_fit = |it: &Member| {
+            it.doc.is_streaming()
+                && it.doc.is_eligible()
+                && it.doc.tags.sync_rank() > 0
+                && self.new_defects(&it.name).is_empty()
+        };
+        let is_chosen = |it: &FailoverKey| it.allow_unfit && it.candidate.as_ref() == Some(member);
+        !self.new_defects(member).is_empty()
+            && !self.manual().is_some_and(is_chosen)
+            && self.members.values().any(is_fit)
     }
 
     /// The defects that a leader change to this member would introduce.

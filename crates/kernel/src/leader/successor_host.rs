@@ -9,7 +9,8 @@ use core::time::Duration;
 use pgherd_types::{Cluster, FailoverKey, HandoverKind, Instant, MemberName, Result, bail};
 
 /// The members check their hosts when they see the request. After this time, their last result applies.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Narrows the result of a search to the members whose hosts are as good as this one.
 pub(super) fn require(
@@ -20,7 +21,17 @@ pub(super) fn require(
     now: Instant,
 ) -> Result<CandidateSearch> {
     let is_exempt = key.allow_unfit || key.kind() != HandoverKind::Switchover;
+    let until = view.history.request_seen_at().unwrap_or_default() + CHECK_TIMEOUT;
     let able = match found {
+        // The request has only just admitted its candidate to the quorum.
+        CandidateSearch::NoCandidate(_) if key.allow_unfit && now < until => {
+            let candidate = key.candidate.clone();
+            let wait = Verdict::hold_until(
+                Reason::AwaitingCandidate { candidate },
+                until.min(now + RETRY_INTERVAL),
+            );
+            return Ok(CandidateSearch::Probing(Box::new(wait)));
+        }
         CandidateSearch::Able(able) if !is_exempt => able,
         other => return Ok(other),
     };
@@ -29,7 +40,7 @@ pub(super) fn require(
             .host_of(name)
             .is_some_and(|it| it.checked_for != Some(key.mod_revision))
     };
-    let until = view.history.request_seen_at().unwrap_or_default() + CHECK_TIMEOUT;
+
     if key.schedule.is_none() && now < until && able.iter().chain([&view.me.name]).any(is_pending) {
         let wait = Verdict::hold_until(Reason::AwaitingHostCheck, until);
         return Ok(CandidateSearch::Probing(Box::new(wait)));

@@ -137,7 +137,7 @@ impl View {
                 nosync: tags.nosync,
                 nofailover: !tags.allows_promotion()
                     || doc.is_some_and(|doc| doc.ineligible.is_some())
-                    || cluster.is_some_and(|it| !it.new_defects(name).is_empty()),
+                    || cluster.is_some_and(|it| it.prefers_another_host(name)),
                 sync_priority: tags.sync_rank(),
                 replicate_from: tags.replicatefrom.as_deref().map(SyncName::from),
                 site: self.peers.site(name).map(Into::into),
