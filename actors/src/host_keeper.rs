@@ -16,7 +16,7 @@ use tokio::time::timeout;
 const FILE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 const PASS_BUDGET: Duration = Duration::from_secs(2);
 const PASS_INTERVAL: Duration = Duration::from_secs(180);
-/// After a failure or a finding. A repair in SQL changes no watched file.
+/// While work remains, and after a finding, because a repair in SQL changes no watched file.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Keeps a pass out of the way of a start or a promotion.
 const SETTLING_TIME: Duration = Duration::from_secs(1);
@@ -47,10 +47,18 @@ pub(crate) async fn keep(
         }
         pause = FILE_POLL_INTERVAL;
         let published = report.clone();
-        if seen.in_recovery.is_some()
-            && (check.has_host_changed(&server).await || is_requested || boottime() >= due_at)
-        {
-            due_at = boottime() + pass(&mut check, &server, &mut report).await;
+        if seen.in_recovery.is_some() {
+            let has_changed = check.has_host_changed(&server).await;
+            if has_changed || is_requested || boottime() >= due_at {
+                let interval = pass(&mut check, &server, &mut report).await;
+                // `pg_reload_conf()` may follow the change of a file.
+                due_at = boottime()
+                    + if has_changed {
+                        interval.min(RETRY_INTERVAL)
+                    } else {
+                        interval
+                    };
+            }
         }
         if let Some(report) = &mut report {
             report.checked_for = seen.request;
@@ -84,8 +92,10 @@ async fn pass(
         let found = result.findings.iter().filter(|it| it.kind == kind);
         kind.set_all(found.map(|it| (&it.subject, &it.error)));
     }
+    let is_settled =
+        result.findings.is_empty() && result.report.unchecked_databases <= result.failures.len();
     *report = Some(result.report);
-    match (result.is_complete, result.findings.is_empty()) {
+    match (result.is_complete, is_settled) {
         (false, _) => Duration::ZERO,
         (true, false) => RETRY_INTERVAL,
         (true, true) => PASS_INTERVAL,

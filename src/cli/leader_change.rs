@@ -8,7 +8,7 @@ use pgherd_conditions::member_key::PGBOUNCER_FAILING;
 use pgherd_types::{Cluster, HostReport};
 use std::time::Duration;
 
-const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub async fn warn(session: &Session<'_>, scope: &str, cluster: &Cluster, action: &str) {
     let print = |text| {
@@ -33,9 +33,24 @@ pub async fn warn(session: &Session<'_>, scope: &str, cluster: &Cluster, action:
         .running_primary()
         .and_then(|it| it.doc.host.as_ref())
     {
-        let current = local_report(session, scope).await;
-        if let Some(warning) = current.as_ref().unwrap_or(published).unlogged_warning() {
+        let mut report = local_report(session, scope).await.unwrap_or_default();
+        let missing = Vec::from_iter(
+            published
+                .unlogged_tables
+                .iter()
+                .filter(|it| !report.unlogged_tables.contains(it))
+                .cloned(),
+        );
+        report.unlogged_tables.extend(missing);
+        if let Some(warning) = report.unlogged_warning() {
             print(warning);
+        }
+    }
+    for member in cluster.members.keys() {
+        if let Some(count @ 1..) = cluster.host_of(member).map(|it| it.unchecked_databases) {
+            print(format!(
+                "{member} has not checked {count} databases yet; pgherd doctor there checks all"
+            ));
         }
     }
 }
@@ -43,11 +58,10 @@ pub async fn warn(session: &Session<'_>, scope: &str, cluster: &Cluster, action:
 /// The published report may be minutes old, and every member has the same catalogs.
 async fn local_report(session: &Session<'_>, scope: &str) -> Option<HostReport> {
     let options = postgres_options(&session.local_member(scope)?);
-    let check = pgherd_postgres::check_host(&options, CHECK_TIMEOUT);
+    let check = pgherd_postgres::check_host(&options, CHECK_TIMEOUT / 2);
     let result = tokio::time::timeout(CHECK_TIMEOUT, check)
         .await
         .ok()?
         .ok()?;
-    let has_tables = !result.report.unlogged_tables.is_empty();
-    (result.is_complete && result.failures.is_empty() && has_tables).then_some(result.report)
+    Some(result.report)
 }

@@ -124,13 +124,14 @@ def test_the_procedure_for_an_operating_system_upgrade(cluster) -> None:
     primary = cluster.bootstrap(**SHORT_TTL)
     (standby,) = cluster.others(primary)
     primary.query("CREATE DATABASE shop TEMPLATE template0 LOCALE 'en_US.utf8'")
-    primary.query("CREATE TABLE customers (email text PRIMARY KEY, number int UNIQUE)", dbname="shop")
+    primary.query("CREATE TABLE customers (email text PRIMARY KEY, number int UNIQUE, tags jsonb UNIQUE)", dbname="shop")
+    primary.query("CREATE INDEX late ON customers (number) WHERE email > 'm'", dbname="shop")
     upgrade(standby)
     cluster.wait_for_problem(primary, "host_unfit", standby)
     assert "collation en_US.utf8 2.99" in cluster.cli("switchover", "--force").stdout
 
     result = cluster.cli(*re.search(r"sudo -u postgres pgherd (switchover .*)", page)[1].split())
-    assert "these indexes: public.customers_pkey;" in result.stderr, result
+    assert "these indexes: public.customers_pkey, public.customers_tags_key, public.late;" in result.stderr, result
     assert cluster.wait_for_writes() is standby
     cluster.wait_for_problem(standby, "primary_host_unfit", standby)
     for statement in re.search(r"```sql\n(.*?)```", page, re.DOTALL)[1].strip().splitlines():

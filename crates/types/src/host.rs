@@ -16,6 +16,8 @@ pub struct HostReport {
     pub certificate_names: BTreeMap<String, bool>,
     /// Some of a primary's unlogged tables.
     pub unlogged_tables: Vec<String>,
+    /// The number of databases that have changed since they were last checked.
+    pub unchecked_databases: usize,
     /// The revision of the last switchover request that preceded the check.
     pub checked_for: Option<Revision>,
 }

@@ -1,8 +1,8 @@
 //! Checks that this host can serve every database.
 //!
 //! One pass has a time budget, so that many databases stay cheap. It first visits one database for
-//! each distinct need, which finds any change of the host. The remaining time goes to the databases
-//! that were visited longest ago, which finds new needs.
+//! each distinct need, which finds any change of the host. The remaining time finds new needs:
+//! first in the databases whose files have changed, then in those that were visited longest ago.
 
 mod database;
 mod profile;
@@ -10,7 +10,7 @@ mod profile;
 use crate::conditions::{HOST_UNFIT, PRIMARY_HOST_UNFIT};
 use crate::config_files::cache_file;
 use crate::server::Postgres;
-use crate::server::session::{self, STATEMENT_TIMEOUT, Session};
+use crate::server::session::{self, DATABASES, STATEMENT_TIMEOUT, Session};
 use crate::settings::options::PostgresOptions;
 use crate::settings::server_config::ServerConfig;
 use database::{Need, Scan};
@@ -19,7 +19,9 @@ use pgherd_process::task::spawn_blocking;
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Error, HostReport, err};
 use profile::Profile;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -30,7 +32,7 @@ const ITEMS_MAX: usize = 20;
 pub struct HostCheck {
     databases: BTreeMap<String, Visit>,
     profile: Profile,
-    fatal: BTreeSet<Need>,
+    crashes: BTreeMap<Need, u32>,
     /// The number of reloads, and the modification times of the watched files.
     stamp: (u64, Vec<Option<SystemTime>>),
 }
@@ -38,6 +40,10 @@ pub struct HostCheck {
 #[derive(Debug, Default)]
 struct Visit {
     at: Option<Instant>,
+    /// The last modification of the database's directory or dependencies.
+    modified_at: Option<SystemTime>,
+    /// There was a modification after the last visit.
+    has_changed: bool,
     /// The last complete result.
     scan: Scan,
     failure: Option<SqlError>,
@@ -77,7 +83,7 @@ impl HostCheck {
             spawn_blocking(read).await.unwrap_or_default(),
         );
         if stamp.1 != self.stamp.1 {
-            self.fatal.clear();
+            self.crashes.clear();
         }
         std::mem::replace(&mut self.stamp, stamp) != self.stamp
     }
@@ -100,23 +106,32 @@ impl HostCheck {
         let session = Session::open(options, &address, STATEMENT_TIMEOUT).await?;
         self.profile.update(&session, options).await?;
         let is_standby = session.column("SELECT pg_is_in_recovery()").await? == ["t"];
-        let names = session.databases().await?;
+        let rows = session.rows(DATABASES, STATEMENT_TIMEOUT).await?;
         drop(session);
+        let base = options.data_dir.join("base");
+        let read = move || {
+            let all = rows.iter().filter_map(|it| it.get(0).zip(it.get(1)));
+            Vec::from_iter(all.map(|(name, oid)| (name.to_owned(), modified_at(&base.join(oid)))))
+        };
+        let databases = spawn_blocking(read).await.map_err(SqlError::Unreachable)?;
         let mut known = std::mem::take(&mut self.databases);
-        for name in names {
-            let visit = known.remove(&name).unwrap_or_default();
+        for (name, modified_at) in databases {
+            let mut visit = known.remove(&name).unwrap_or_default();
+            visit.has_changed |= visit.at.is_none() || visit.modified_at != modified_at;
+            visit.modified_at = modified_at;
             self.databases.insert(name, visit);
         }
-        for group in self.order() {
-            let deadline = Instant::now() + budget / 2;
+        let end = Instant::now() + budget;
+        for (group, deadline) in self.order().into_iter().zip([end - budget / 2, end]) {
             for name in group.into_iter().take_while(|_| Instant::now() < deadline) {
-                let mut result = database::scan(&name, (options, &address), &mut self.fatal).await;
+                let mut result =
+                    database::scan(&name, (options, &address), &mut self.crashes).await;
                 // An object that is dropped concurrently fails only once.
                 if result
                     .as_ref()
                     .is_ok_and(|it| it.needs.values().any(Option::is_some))
                 {
-                    result = database::scan(&name, (options, &address), &mut self.fatal).await;
+                    result = database::scan(&name, (options, &address), &mut self.crashes).await;
                 }
                 self.record(name, result);
             }
@@ -132,10 +147,10 @@ impl HostCheck {
         Ok(result)
     }
 
-    /// The databases that have a defect or represent a need, and the others. Both have the oldest first.
+    /// The databases that have a defect or represent a need, and the others.
     fn order(&self) -> [Vec<String>; 2] {
         let mut all = Vec::from_iter(&self.databases);
-        all.sort_by_key(|(_, visit)| visit.at);
+        all.sort_by_key(|(_, visit)| (!visit.has_changed, visit.at, Reverse(visit.modified_at)));
         let (mut covered, mut first, mut others) = (BTreeSet::new(), Vec::new(), Vec::new());
         for (name, Visit { scan, .. }) in all {
             let before = covered.len();
@@ -152,7 +167,7 @@ impl HostCheck {
         let visit = self.databases.entry(database).or_default();
         (visit.at, visit.failure) = (Some(Instant::now()), None);
         match result {
-            Ok(scan) => visit.scan = scan,
+            Ok(scan) => (visit.scan, visit.has_changed) = (scan, false),
             Err(cause) => visit.failure = Some(cause),
         }
     }
@@ -193,10 +208,18 @@ impl HostCheck {
                 certificate_names: self.profile.certificate_names.clone(),
                 unlogged_tables,
                 checked_for: None,
+                unchecked_databases: self.databases.values().filter(|it| it.has_changed).count(),
             },
             findings,
             failures,
             is_complete: self.databases.values().all(|it| it.at.is_some()),
         }
     }
+}
+
+/// A new table or index changes the directory at once. Any other object changes `pg_depend` (2608)
+/// by the next checkpoint, or as soon as that catalog grows.
+fn modified_at(database: &Path) -> Option<SystemTime> {
+    let time = |file| database.join(file).metadata().ok()?.modified().ok();
+    time(".").max(time("2608"))
 }

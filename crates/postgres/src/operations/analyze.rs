@@ -4,7 +4,7 @@
 //! record, continues after a restart, and is never done twice for a series of leader changes.
 
 use crate::server::Postgres;
-use crate::server::session::{STATEMENT_TIMEOUT, Session, own_address};
+use crate::server::session::{DATABASES, STATEMENT_TIMEOUT, Session, own_address};
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::log_warning;
 use std::sync::Arc;
@@ -22,13 +22,14 @@ const PROMOTED_AT: &str = "SELECT modification FROM pg_stat_file('pg_wal/' \
 /// The throttling is autovacuum's default.
 const PREPARE: &str = "SET vacuum_cost_delay = 2; SET vacuum_cost_limit = 200; \
     SET synchronous_commit = local; SELECT pg_backend_pid()";
-/// Statistics of an empty table could make the planner assume that it stays empty.
+/// Statistics of an empty table could make the planner assume that it stays empty. The order
+/// is random, so that one table with frequent DDL does not end every round early.
 const DUE_TABLES: &str = "SELECT oid::regclass FROM pg_class \
     WHERE relkind IN ('r', 'm') AND relpersistence = 'p' AND oid <> 'pg_statistic'::regclass \
     AND (relpages > 0 OR (pg_stat_file(pg_relation_filepath(oid), true)).size > 0) \
     AND NOT EXISTS (SELECT FROM unnest(reloptions) AS it WHERE it ~* '^autovacuum_enabled=(f|of|n|0)') \
     AND (greatest(pg_stat_get_last_analyze_time(oid), pg_stat_get_last_autoanalyze_time(oid)) > '$1') \
-        IS NOT TRUE ORDER BY relpages DESC";
+        IS NOT TRUE ORDER BY random()";
 /// Like autovacuum, the session yields to one that waits for it. `DROP DATABASE` waits for no lock,
 /// but holds one on the database.
 const YIELD: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity AS own WHERE pid = $1 \
@@ -67,7 +68,7 @@ async fn analyze_all(server: &Postgres) -> Result<(), SqlError> {
         return Ok(());
     };
     let mut result = Ok(());
-    for database in watcher.databases().await? {
+    for database in watcher.column(DATABASES).await? {
         let work = async {
             let session = Session::open_in(&database, &options, &address, TABLE_TIMEOUT).await?;
             let pid = session.column(PREPARE).await?.concat();

@@ -17,6 +17,10 @@ use tokio_postgres::{Client, Config, SimpleQueryMessage, SimpleQueryRow};
 /// How long a statement may take, unless it is known to be long.
 pub const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The databases that applications can use, including templates.
+pub(crate) const DATABASES: &str =
+    "SELECT datname, oid FROM pg_database WHERE datallowconn AND datconnlimit <> -2";
+
 /// The address of this node's PostgreSQL.
 pub fn own_address(server: &Postgres) -> Address {
     address(
@@ -128,15 +132,6 @@ impl Session {
             .filter_map(|it| it.get(0))
             .map(str::to_owned)
             .collect())
-    }
-
-    /// The databases that applications can use. A session in a template would block its copying.
-    pub async fn databases(&self) -> Result<Vec<String>, SqlError> {
-        self.column(
-            "SELECT datname FROM pg_database \
-             WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2",
-        )
-        .await
     }
 
     /// Connects as another role, which may not change what is recorded.

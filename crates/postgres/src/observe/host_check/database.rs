@@ -5,7 +5,7 @@ use crate::settings::options::PostgresOptions;
 use pgherd_sql_client::connection::Address;
 use pgherd_sql_client::error::{SqlError, within};
 use pgherd_types::{Error, err};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio_postgres::SimpleQueryRow;
 
@@ -14,10 +14,16 @@ const SESSION_TIMEOUT: Duration = Duration::from_millis(2500);
 const NEEDS: &str = concat!("SET lock_timeout = 100;", include_str!("needs.sql"));
 const UNLOGGED_TABLES: &str = "SELECT format('%I.%s', current_database(), oid::regclass) \
     FROM pg_class WHERE relpersistence = 'u' AND relkind = 'r' ORDER BY 1";
-/// An index that uses a collation only in an expression or a predicate has just a dependency.
-const INDEXES: &str = "SELECT indexrelid::regclass::text FROM pg_index \
-    WHERE indexrelid >= 16384 AND ($1 = ANY (indcollation) OR indexrelid IN (SELECT objid \
-        FROM pg_depend WHERE refclassid = 'pg_collation'::regclass AND refobjid = $1)) ORDER BY 1";
+/// The default collation (OID 100) has no dependencies. Expressions and predicates use it without
+/// `indcollation`, and so does the order of `jsonb` and of composite types.
+const INDEXES: &str = "SELECT indexrelid::regclass::text FROM pg_index
+WHERE indexrelid >= 16384 AND ($1 = ANY (indcollation)
+  OR concat(indexprs, indpred) ~ ':inputcollids? [(o 0-9]*\\m$1\\M'
+  OR EXISTS (SELECT FROM pg_attribute JOIN pg_type AS declared ON declared.oid = atttypid
+      JOIN pg_type AS t ON t.oid IN (declared.oid, declared.typelem, declared.typbasetype)
+    WHERE attrelid = indexrelid AND (t.typtype = 'c' OR $1 = 100 AND t.oid = 'jsonb'::regtype
+      OR t.oid IN (SELECT rngtypid FROM pg_range WHERE rngcollation = $1))))
+ORDER BY 1";
 const INSTALL_HINT: &str = "install and preload the same packages and locales as on the other \
     members, or drop the objects that need them";
 
@@ -37,12 +43,12 @@ pub(super) struct Scan {
     pub unlogged_tables: Vec<String>,
 }
 
-/// An error means that the result is unknown. `fatal` has the needs whose test has closed the
-/// connection. They are skipped, because a library that crashes restarts the whole server.
+/// An error means that the result is unknown. `crashes` counts how often the test of a library has
+/// closed the connection. After two it is not repeated, because a crash restarts the whole server.
 pub(super) async fn scan(
     database: &str,
     (options, address): (&PostgresOptions, &Address),
-    fatal: &mut BTreeSet<Need>,
+    crashes: &mut BTreeMap<Need, u32>,
 ) -> Result<Scan, SqlError> {
     let mut scan = Scan::default();
     let session = match Session::open_in(database, options, address, STATEMENT_TIMEOUT).await {
@@ -59,7 +65,12 @@ pub(super) async fn scan(
         for row in session.rows(NEEDS, STATEMENT_TIMEOUT).await? {
             let need =
                 ["kind", "name", "version"].map(|it| row.get(it).unwrap_or_default().to_owned());
-            if fatal.contains(&need) {
+            if crashes.get(&need) >= Some(&2) {
+                let defect = unusable(
+                    &need,
+                    SqlError::Unreachable(err!("loading it crashes PostgreSQL")),
+                );
+                scan.needs.insert(need, Some(defect));
                 continue;
             }
             let defect = match test(&session, &need, &row).await {
@@ -71,7 +82,7 @@ pub(super) async fn scan(
                 Err(_) if scan.needs.values().any(Option::is_some) => break,
                 Err(cause) => {
                     if matches!(cause, SqlError::Unreachable(_)) && need[0] == "library" {
-                        fatal.insert(need);
+                        *crashes.entry(need).or_default() += 1;
                     }
                     return Err(cause);
                 }

@@ -1,10 +1,11 @@
 -- The parameters that change what applications can do or see, unless they have their default value.
--- This session overrides some, so their values come from the files. So do those that await a restart.
+-- For those that this session, its role or its database overrides, the value comes from the files.
 WITH files AS (
   SELECT DISTINCT ON (1) lower(name) AS name, setting FROM pg_file_settings ORDER BY 1, seqno DESC
 ), compared AS (
   SELECT lower(s.name) AS name, vartype, coalesce(boot_val, 'default') AS boot_val,
-    CASE WHEN source = 'client' OR context = 'postmaster' THEN coalesce(files.setting, boot_val)
+    CASE WHEN source IN ('client', 'user', 'database', 'database user', 'global')
+      THEN coalesce(files.setting, boot_val)
       ELSE reset_val END AS value
   FROM pg_settings AS s LEFT JOIN files ON files.name = lower(s.name)
   WHERE lower(s.name) IN ('array_nulls', 'backslash_quote', 'bytea_output', 'datestyle',
@@ -14,7 +15,7 @@ WITH files AS (
     'local_preload_libraries', 'row_security', 'search_path', 'session_preload_libraries',
     'session_replication_role', 'shared_preload_libraries', 'ssl', 'ssl_min_protocol_version',
     'standard_conforming_strings', 'timezone', 'timezone_abbreviations', 'transform_null_equals',
-    'xmlbinary', 'xmloption')
+    'xmlbinary', 'xmloption', 'statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout')
 )
 SELECT name, spellings[1] FROM compared, LATERAL (SELECT ARRAY(
   SELECT CASE WHEN vartype = 'bool' THEN CASE WHEN it ~ '^(on|t|y|1)' THEN 'on' ELSE 'off' END
