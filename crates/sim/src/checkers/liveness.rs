@@ -192,7 +192,18 @@ impl World {
             SyncMode::Quorum if sync.cross_site == CrossSite::Balanced => (wanted, 0),
             SyncMode::Quorum => {
                 // Members that cannot be promoted only fill up to `synchronous_node_count`.
-                let eligible = preferred().filter(|n| !self.is_ineligible(*n));
+                // So do those with an unfit host, if the leader and a standby have a better one.
+                let is_fit = |n: usize| !self.setup.unfit_hosts.contains(&n);
+                let is_better = |n: usize| {
+                    let node = &self.nodes[n];
+                    is_fit(n)
+                        && !self.is_ineligible(n)
+                        && node.pg.receiver.is_some()
+                        && node.me.tags.sync_rank() > 0
+                };
+                let has_better = is_fit(leader) && (0..self.nodes.len()).any(is_better);
+                let eligible =
+                    preferred().filter(|n| !self.is_ineligible(*n) && (is_fit(*n) || !has_better));
                 let voters = eligible.count().max(wanted);
                 (voters, voters - wanted)
             }
