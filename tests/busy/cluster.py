@@ -127,6 +127,8 @@ class BusyCluster(InitCluster):
             summary = json.loads(self.cli("status", "--format", "json", node=node).stdout)
             return [it["text"] for it in summary["problems"] if (it["id"], it.get("member")) == (problem, member.name)]
 
+        # `status` queries the members, but other commands read the key, which follows within a second.
+        wait_until(f"the key of {member} has {problem}", lambda: f'"{problem}"' in (self.key(f"members/{member.name}") or ""))
         return wait_until(f"{member} has the problem {problem}", texts, interval=0.5)
 
 
