@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 /// The keywords of libpq that the other drivers accept too.
 const TLS_KEYWORDS: [&str; 4] = ["sslmode", "sslrootcert", "sslcert", "sslkey"];
-const JDBC_OPTIONS: &str = "targetServerType=primary&hostRecheckSeconds=1&connectTimeout=3&tcpKeepAlive=true&socketTimeout=60";
+const JDBC_OPTIONS: &str = "targetServerType=primary&hostRecheckSeconds=1&connectTimeout=3\
+    &tcpKeepAlive=true&socketTimeout=60";
 
 #[derive(Copy, Clone, Default, clap::ValueEnum)]
 pub enum Driver {
@@ -41,21 +42,36 @@ impl Connection<'_> {
             .chain(self.password.map(|it| ("password", it)));
         let keywords = self.keywords.iter().copied();
         match driver {
-Driver::Libpq => keyword_form(route.chain([("dbname", user)]).chain(login).chain(keywords)),
-Driver::Sqlalchemy => self.url("postgresql+psycopg", "", &query(route.chain(keywords))),
-Driver::Jdbc => { let hosts = Vec::from_iter(self.endpoints.iter().map(HostPort::to_string)).join(",");
-let (database, query) = (encode(user), query(login.chain(self.tls())));
-format!("jdbc:postgresql://{hosts}/{database}?{query}&{JDBC_OPTIONS}") }
-// One timeout covers all hosts of a list, so a dead host would hide those after it.
-Driver::Asyncpg => self.for_each_host(|url| json!({"dsn": url, "target_session_attrs": "read-write", "timeout": 3, "command_timeout": 60})),
-// The driver accepts only one host.
-Driver::NodePostgres => self.for_each_host(|url| json!({
+            Driver::Libpq => {
+                keyword_form(route.chain([("dbname", user)]).chain(login).chain(keywords))
+            }
+            Driver::Sqlalchemy => self.url("postgresql+psycopg", "", &query(route.chain(keywords))),
+            Driver::Jdbc => {
+                let hosts =
+                    Vec::from_iter(self.endpoints.iter().map(HostPort::to_string)).join(",");
+                let (database, query) = (encode(user), query(login.chain(self.tls())));
+                format!("jdbc:postgresql://{hosts}/{database}?{query}&{JDBC_OPTIONS}")
+            }
+            // One timeout covers all hosts of a list, so a dead host would hide those after it.
+            Driver::Asyncpg => self.for_each_host(|url| {
+                json!({
+                    "dsn": url,
+                    "target_session_attrs": "read-write",
+                    "timeout": 3,
+                    "command_timeout": 60,
+                })
+            }),
+            // The driver accepts only one host.
+            Driver::NodePostgres => self.for_each_host(|url| {
+                json!({
                     "connectionString": url,
                     "connectionTimeoutMillis": 3000,
                     "keepAlive": true,
                     "keepAliveInitialDelayMillis": 5000,
                     "query_timeout": 60000,
-                })), }
+                })
+            }),
+        }
     }
 
     fn tls(&self) -> impl Iterator<Item = (&str, &str)> {
