@@ -48,7 +48,6 @@ pub(super) fn changes(
                 .changes
                 .extend(planner.drop(slot, "PostgreSQL now synchronizes it")),
             None if awaits_list && !slot.physical => {}
-
             Some(wanted) => planner.wanted(slot, wanted, &mut target),
             None => planner.unwanted(slot, &mut target),
         }

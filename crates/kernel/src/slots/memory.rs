@@ -6,8 +6,8 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use core::time::Duration;
 use pgherd_types::{
-    Error, Instant, Lsn, MemberName, OperationEnd, RunningServer, SeenSlot, SlotFault, SlotReport,
-    SlotSettings, SlotTarget, Timeline,
+    Error, Instant, Lsn, MemberName, OperationEnd, PostgresState, RunningServer, SeenSlot, Server,
+    SlotFault, SlotReport, SlotSettings, SlotTarget, StatusKey, Timeline,
 };
 
 /// The delay after the first failure; it doubles with each further failure.
@@ -47,6 +47,22 @@ pub struct Copies {
 }
 
 impl Copies {
+    /// A restart permits one copy of the slots that are listed and missing then. The restart for a
+    /// copy, which ends within `ttl`, does not permit another.
+    pub(crate) fn observed(&mut self, state: &PostgresState, status: &StatusKey, ttl: Duration) {
+        let (listed, is_down) = (
+            &status.consumer_slots,
+            matches!(state.server, Server::Stopped | Server::Starting),
+        );
+        if is_down && self.last.is_none_or(|at| state.observed_at > at + ttl) {
+            self.listed_at_start = listed.keys().cloned().collect();
+        }
+        let present = state.running().map_or(&[][..], |it| &it.slots);
+        self.listed_at_start.retain(|name| {
+            listed.contains_key(name) && present.iter().all(|it| it.name != *name || it.lost)
+        });
+    }
+
     /// Is a copy pending?
     pub(crate) fn awaited(&self) -> bool {
         self.others_awaited_since.is_some() || self.needed_since.is_some()

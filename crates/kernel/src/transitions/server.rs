@@ -56,17 +56,10 @@ impl View {
         let is_another_server = self
             .slots
             .observed(state.running(), &self.settings.slots, at);
-        // The restart for a copy does not permit another one.
-        if matches!(state.server, Server::Stopped | Server::Starting)
-            && self
-                .slots
+        if let Some(cluster) = self.cluster.get() {
+            self.slots
                 .copies
-                .last
-                .is_none_or(|it| at > it + self.settings.ttl)
-            && let Some(cluster) = self.cluster.get()
-        {
-            self.slots.copies.listed_at_start =
-                cluster.status.consumer_slots.keys().cloned().collect();
+                .observed(&state, &cluster.status, self.settings.ttl);
         }
         if is_another_server {
             // Results from the previous postmaster do not apply, so the same command may be sent
