@@ -174,7 +174,15 @@ impl Requirements<'_> {
         if let Some(obstacle) = ineligible(Override::Yes) {
             return Some(obstacle);
         }
-        let lacks = member.lacks(&self.slots);
+        let mut lacks = member.lacks(&self.slots);
+        // An older agent neither copies nor reports the slots of consumers.
+        if member.safe_slots.is_none() && self.settings.adopts_slots() {
+            let of_consumers = self
+                .slots
+                .iter()
+                .filter(|it| !self.settings.slots.permanent.contains_key(*it));
+            lacks.extend(of_consumers.map(String::as_str));
+        }
         if !lacks.is_empty() {
             return Some(Obstacle::LacksSlots(
                 lacks.into_iter().map(str::to_owned).collect(),

@@ -113,3 +113,28 @@ fn a_member_whose_acquisition_is_refused_keeps_trying_but_is_no_successor() {
     assert!(!crate::explain::successors(&view, now)[0].could_lead);
     assert!(super::table::published(&view, now.mono).is_some());
 }
+
+#[test]
+fn a_member_that_reports_no_slots_lacks_those_of_consumers() {
+    let (view, _) = primary()
+        .with_view(|it| it.settings.slots.adopts = true)
+        .build();
+    let requirements = crate::Requirements {
+        settings: &view.settings,
+        cluster: view.cluster.get().unwrap(),
+        received: crate::Received::CloseTo(pgherd_types::Lsn(0)),
+        slots: ["cdc".into()].into(),
+        operator_override: false,
+        last_resort: None,
+    };
+    let response = pgherd_types::PeerResponse::Status(pgherd_types::PeerStatus {
+        safe_slots: None,
+        ..said(1000)
+    });
+    let report = pgherd_types::PeerReport {
+        name: "b".into(),
+        response,
+    };
+    let refusal = requirements.able(&[report], true).unwrap_err();
+    assert!(format!("{refusal}").ends_with("logical slots: cdc"));
+}
