@@ -51,6 +51,7 @@ pub(crate) async fn keep(
             let has_changed = check.has_host_changed(&server).await;
             if has_changed || is_requested || boottime() >= due_at {
                 let interval = pass(&mut check, &server, &mut report).await;
+                pause = interval.clamp(SETTLING_TIME, pause);
                 // `pg_reload_conf()` may follow the change of a file.
                 due_at = boottime()
                     + if has_changed {
@@ -94,10 +95,9 @@ async fn pass(
     }
     let is_settled =
         result.findings.is_empty() && result.report.unchecked_databases <= result.failures.len();
-    *report = Some(result.report);
-    match (result.is_complete, is_settled) {
-        (false, _) => Duration::ZERO,
-        (true, false) => RETRY_INTERVAL,
-        (true, true) => PASS_INTERVAL,
+    match (report.insert(result.report).is_incomplete, is_settled) {
+        (true, _) => Duration::ZERO,
+        (false, false) => RETRY_INTERVAL,
+        (false, true) => PASS_INTERVAL,
     }
 }

@@ -131,7 +131,10 @@ async fn check_own_server(node: &Node<'_>, cluster: Option<&Cluster>, report: &m
         match check_host(&node.options, HOST_CHECK_BUDGET).await {
             Ok(host) => {
                 findings.extend(host.findings);
-                let late = (!host.is_complete).then(|| err!("there are too many databases"));
+                let late = host
+                    .report
+                    .is_incomplete
+                    .then(|| err!("there are too many databases"));
                 for cause in host.failures.iter().chain(&late) {
                     report.skip("databases", cause);
                 }

@@ -38,17 +38,24 @@ pub(super) fn require(
     let is_pending = |name: &MemberName| {
         cluster
             .host_of(name)
-            .is_some_and(|it| it.checked_for != Some(key.mod_revision))
+            .is_some_and(|it| it.checked_for != Some(key.mod_revision) || it.is_incomplete)
     };
 
     if key.schedule.is_none() && now < until && able.iter().chain([&view.me.name]).any(is_pending) {
         let wait = Verdict::hold_until(Reason::AwaitingHostCheck, until);
         return Ok(CandidateSearch::Probing(Box::new(wait)));
     }
+    let is_incomplete = |name: &MemberName| {
+        key.schedule.is_none() && cluster.host_of(name).is_some_and(|it| it.is_incomplete)
+    };
     let (fit, unfit): (Vec<_>, Vec<_>) = able
         .into_iter()
-        .partition(|name| cluster.new_defects(name).is_empty());
+        .partition(|name| cluster.new_defects(name).is_empty() && !is_incomplete(name));
     match unfit.first().filter(|_| fit.is_empty()) {
+        Some(name) if is_incomplete(name) => bail!(
+            "{name} has not yet checked that its host can serve every database",
+            hint = "retry in a few minutes, or use pgherd switchover --allow-unfit"
+        ),
         Some(name) => bail!(
             "the host of {name} cannot serve every database ({})",
             cluster.new_defects(name).join(", "),
@@ -96,5 +103,20 @@ mod tests {
             search(&["b", "c"], false, false),
             Ok(CandidateSearch::Probing(_))
         ));
+    }
+
+    #[test]
+    fn a_candidate_must_have_visited_every_database() {
+        let (view, now) = primary()
+            .with_member("b", |doc| {
+                doc.host.get_or_insert_default().is_incomplete = true
+            })
+            .build();
+        let key = FailoverKey {
+            leader: Some("a".into()),
+            ..FailoverKey::default()
+        };
+        let found = CandidateSearch::Able(vec!["b".into()]);
+        assert!(require(&view, view.cluster.get().unwrap(), &key, found, now.mono).is_err());
     }
 }

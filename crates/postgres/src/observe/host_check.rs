@@ -55,8 +55,6 @@ pub struct HostResult {
     pub findings: Vec<Finding>,
     /// Why databases could not be checked.
     pub failures: Vec<Error>,
-    /// Every database has been visited.
-    pub is_complete: bool,
 }
 
 /// Runs the agent's check in another process, which needs no running agent.
@@ -208,11 +206,11 @@ impl HostCheck {
                 certificate_names: self.profile.certificate_names.clone(),
                 unlogged_tables,
                 checked_for: None,
+                is_incomplete: self.databases.values().any(|it| it.at.is_none()),
                 unchecked_databases: self.databases.values().filter(|it| it.has_changed).count(),
             },
             findings,
             failures,
-            is_complete: self.databases.values().all(|it| it.at.is_some()),
         }
     }
 }
