@@ -22,13 +22,14 @@ def test_a_rolling_restart_names_what_it_loses_and_restores_the_counters(cluster
     (standby,) = cluster.others(primary)
     primary.query("SELECT pg_create_logical_replication_slot('debezium', 'pgoutput')")
     wait_until("the slot is reported", lambda: "logical slot debezium is lost" in cluster.key(f"members/{primary.name}"))
-    primary.query("CREATE UNLOGGED TABLE carts (id int); CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id")
+    primary.query("CREATE UNLOGGED TABLE carts (id serial); CREATE UNLOGGED SEQUENCE tickets")
+    primary.query("CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id")
     primary.query("DELETE FROM orders WHERE id > 100")
 
     result = cluster.local_cli(standby, "restart", cluster.scope, "--rolling", "--force")
     result.check_returncode()
     assert "postgres.public.carts" in result.stderr and "debezium" in result.stderr, result
-    assert "empties these unlogged tables: postgres.public.carts" in primary.log_file.read_text()
+    assert "sequences: postgres.public.carts, postgres.public.tickets" in primary.log_file.read_text()
     assert cluster.assert_recovers() is standby
     wait_until("the dead rows are counted", lambda: standby.scalar("SELECT pg_stat_get_dead_tuples('orders'::regclass)") == 900)
     cluster.wait_for_problem(standby, "slot_left_behind", primary)

@@ -14,7 +14,7 @@ pub struct HostReport {
     pub parameters: BTreeMap<String, String>,
     /// The names in PostgreSQL's certificate. `true` marks one that is not specific to this host.
     pub certificate_names: BTreeMap<String, bool>,
-    /// Some of a primary's unlogged tables.
+    /// Some of a primary's unlogged tables and sequences.
     pub unlogged_tables: Vec<String>,
     /// The number of databases that have changed since they were last checked.
     pub unchecked_databases: usize,
@@ -27,8 +27,9 @@ pub struct HostReport {
 impl HostReport {
     pub fn unlogged_warning(&self) -> Option<String> {
         let tables = self.unlogged_tables.join(", ");
-        (!tables.is_empty())
-            .then(|| format!("a leader change empties these unlogged tables: {tables}"))
+        (!tables.is_empty()).then(|| {
+            format!("a leader change empties these unlogged tables and sequences: {tables}")
+        })
     }
 }
 

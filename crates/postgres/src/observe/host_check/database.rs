@@ -12,8 +12,11 @@ use tokio_postgres::SimpleQueryRow;
 /// Together with the last statement's timeout, less than the 5 s that `DROP DATABASE` waits.
 const SESSION_TIMEOUT: Duration = Duration::from_millis(2500);
 const NEEDS: &str = concat!("SET lock_timeout = 100;", include_str!("needs.sql"));
+/// Includes the sequences that belong to no table.
 const UNLOGGED_TABLES: &str = "SELECT format('%I.%s', current_database(), oid::regclass) \
-    FROM pg_class WHERE relpersistence = 'u' AND relkind = 'r' ORDER BY 1";
+    FROM pg_class WHERE relpersistence = 'u' AND (relkind = 'r' OR relkind = 'S' AND NOT EXISTS \
+        (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = pg_class.oid \
+            AND refclassid = classid)) ORDER BY 1";
 /// The default collation (OID 100) has no dependencies. Expressions and predicates use it without
 /// `indcollation`, and so does the order of `jsonb` and of composite types.
 const INDEXES: &str = "SELECT indexrelid::regclass::text FROM pg_index

@@ -15,7 +15,8 @@ WITH files AS (
     'local_preload_libraries', 'row_security', 'search_path', 'session_preload_libraries',
     'session_replication_role', 'shared_preload_libraries', 'ssl', 'ssl_min_protocol_version',
     'standard_conforming_strings', 'timezone', 'timezone_abbreviations', 'transform_null_equals',
-    'xmlbinary', 'xmloption', 'statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout')
+    'xmlbinary', 'xmloption', 'statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout',
+    'idle_session_timeout', 'transaction_timeout')
 )
 SELECT name, spellings[1] FROM compared, LATERAL (SELECT ARRAY(
   SELECT CASE WHEN vartype = 'bool' THEN CASE WHEN it ~ '^(on|t|y|1)' THEN 'on' ELSE 'off' END
