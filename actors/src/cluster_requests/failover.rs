@@ -146,7 +146,7 @@ fn candidates<'a>(
             let text = err!("candidate name does not match with sync_standby");
             return Err(Reply::new(
                 412,
-                text.with_hints((!defects.is_empty()).then_some(hint)),
+                text.with_hints(cluster.prefers_another_host(name).then_some(hint)),
             ));
         }
         let candidate = cluster
