@@ -27,6 +27,7 @@ use pgherd_process::task::spawn_blocking;
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{PostgresState, RunningServer, Server, err};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -117,11 +118,17 @@ fn record(server: &Postgres, found: &[Finding]) {
 async fn run(server: Arc<Postgres>, replication: watch::Receiver<Replication>) {
     let requested = &server.findings.check_requested;
     let (mut known, mut parameter_files) = (Vec::new(), ParameterFiles::default());
+    let mut reloads = 0;
     loop {
         sleep(SETTLING_TIME).await;
         // This check also serves a request that is already pending.
         let _ = timeout(Duration::ZERO, requested.notified()).await;
         let replication = replication.borrow().clone();
+        // A reload that finds a syntax error does not change `pg_conf_load_time()`.
+        let count = server.findings.reloads.load(Ordering::Relaxed);
+        if std::mem::replace(&mut reloads, count) != count {
+            parameter_files.loaded_at.clear();
+        }
         let mut interval = CHECK_INTERVAL;
         let inputs = Inputs {
             options: server.current(),
