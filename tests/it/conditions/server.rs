@@ -254,9 +254,8 @@ fn a_failing_archiver_paused_replay_and_an_invalid_key_are_reported_without_secr
 #[test]
 fn doctor_checks_the_server_without_an_agent() {
     let mut cluster = cluster(1);
-    configure(&cluster, json!({"pause": true}));
+    cluster.run(0, &["pause", "--wait"]);
     let node = &mut cluster.nodes[0];
-    node.await_reason(0, "Paused");
     node.terminate();
     node.sql("CREATE ROLE rewinder LOGIN PASSWORD 'right'; ALTER ROLE replicator PASSWORD 'new'");
     edit(
