@@ -129,7 +129,7 @@ fn a_member_that_reports_no_slots_lacks_those_of_consumers() {
     };
     let response = pgherd_types::PeerResponse::Status(pgherd_types::PeerStatus {
         safe_slots: None,
-        ..said(1000)
+        ..crate::testing::said(1000)
     });
     let report = pgherd_types::PeerReport {
         name: "b".into(),
