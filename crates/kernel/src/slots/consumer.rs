@@ -79,8 +79,8 @@ pub(super) fn earlier_standbys<'c>(view: &View, cluster: &'c Cluster) -> Vec<(&'
     let is_earlier = |it: &&Member| {
         !copied.is_empty()
             && it.name < view.me.name
-// An older agent reports neither, and makes no copy.
-&& (it.doc.host.is_some() || it.doc.consumer_slots.is_some())
+            // An older agent reports neither, and makes no copy.
+            && (it.doc.host.is_some() || it.doc.consumer_slots.is_some())
             && !cluster.is_led_by(&it.name)
             && it.doc.tags.allows_promotion()
             && upstream_chain(cluster, &it.name, &it.doc.tags).is_some()
