@@ -156,4 +156,8 @@ class Cluster:
         node = node or self.nodes[0]
         full_command = unprivileged([*(command or self.cli_command(node)), "-c", node.config_file, *arguments])
         environment = {**os.environ, "PGPASSWORD": PASSWORD}
-        return subprocess.run(full_command, check=False, capture_output=True, text=True, input=stdin, timeout=timeout, env=environment, cwd=self.home)
+        result = subprocess.run(full_command, check=False, capture_output=True, text=True, input=stdin, timeout=timeout, env=environment, cwd=self.home)
+        if result.returncode != 0:
+            # The exception of `check_returncode` omits the output.
+            print(*arguments, f"exited with {result.returncode}:\n{result.stdout}{result.stderr}")
+        return result
