@@ -39,6 +39,10 @@ def test_a_consumer_misses_no_row_in_a_rolling_restart_or_a_failover(cluster) ->
     cluster.assert_commits_waited()
     first, second = cluster.others(primary)
     assert f"waiting for {first.name} to copy the logical slots first" in second.log_file.read_text()
+    # The consumer confirms several times between two advances of the copies, and then pauses.
+    for _ in range(8):
+        primary.query("SELECT txid_current()")
+        consume_until_safe(primary)
     primary.query("INSERT INTO orders SELECT FROM generate_series(1, 100)")
     cluster.cli("restart", cluster.scope, "--rolling", "--force").check_returncode()
     primary = cluster.assert_recovers()

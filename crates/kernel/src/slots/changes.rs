@@ -223,7 +223,9 @@ impl Planner<'_> {
             to.min(Lsn(from.0 + LOGICAL_STEP_BYTES)),
             slot.database.clone(),
         );
-        (to > from).then(|| SlotChange::Advance {
+        // An advance raises `catalog_xmin` by one step only. Repeating it applies the other steps.
+        let is_repeated = to == from && self.view.slots.readiness.has_old_horizon(slot);
+        (to > from || is_repeated).then(|| SlotChange::Advance {
             name: slot.name.clone(),
             to,
             database,

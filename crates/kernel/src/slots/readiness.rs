@@ -118,6 +118,13 @@ impl Readiness {
         self.safe.extend(found);
     }
 
+    /// Whether L < H in the safety argument in `ready`.
+    pub(super) fn has_old_horizon(&self, slot: &SeenSlot) -> bool {
+        self.kept_since
+            .zip(slot.catalog_xmin)
+            .is_some_and(|(since, ours)| !since.not_after(ours))
+    }
+
     pub(super) fn is_safe(&self, slot: &str) -> bool {
         self.safe.contains(slot)
     }

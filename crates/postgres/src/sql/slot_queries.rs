@@ -133,7 +133,7 @@ pub(crate) async fn advance(session: &Session, name: &str, to: Lsn) -> Result<()
     let to = literal(&to.to_string());
     let query = format!(
         "SELECT pg_replication_slot_advance(slot_name, {to}) FROM pg_replication_slots
-         WHERE slot_name = {} AND NOT active AND COALESCE(confirmed_flush_lsn, restart_lsn) < {to}",
+         WHERE slot_name = {} AND NOT active AND COALESCE(confirmed_flush_lsn, restart_lsn) <= {to}",
         literal(name)
     );
     session.rows(&query, ADVANCE_TIMEOUT).await.map(drop)

@@ -399,3 +399,22 @@ fn a_query_of_the_leader_does_not_postpone_slot_changes() {
     let next = crate::decide(&view, at(1)).upkeep.slots;
     assert_eq!(next.map(|(_, it)| it.changes), Some(target.changes));
 }
+
+#[test]
+fn a_copy_with_an_old_horizon_is_advanced_although_its_consumer_is_idle() {
+    for (horizon, is_advanced) in [(999, false), (1000, true)] {
+        let (mut view, now) = case(replica(), vec![slot(999)]).build();
+        leader_reports(&mut view, now, Some(Some(999)), horizon);
+        let target = plan(
+            &view,
+            view.cluster.get().unwrap(),
+            view.running().unwrap(),
+            now.mono,
+        )
+        .unwrap();
+        assert_eq!(
+            target.changes.iter().any(|it| it.slot() == "cdc"),
+            is_advanced
+        );
+    }
+}
