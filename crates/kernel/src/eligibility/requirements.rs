@@ -113,7 +113,13 @@ impl Requirements<'_> {
         let is_election = matches!(self.received, Received::Electable(_));
         let voters = match is_election {
             true => reports.iter().filter(|it| self.votes(it)).count() + usize::from(leader_votes),
-            false => able.len(),
+            false => {
+                able.len()
+                    + others
+                        .iter()
+                        .filter(|(_, it)| matches!(it, Obstacle::LacksSlots(_)))
+                        .count()
+            }
         };
         match self.cluster.sync.active_in(self.settings.sync_mode()) {
             _ if able.is_empty() => Err(NoCandidate::Able(others)),
@@ -366,6 +372,21 @@ mod tests {
             requirements.able(&both, false),
             Ok(vec!["b".into(), "c".into()])
         );
+        let with_slot = Requirements {
+            slots: ["cdc".into()].into(),
+            ..requirements
+        };
+        let safe = |slots| {
+            PeerResponse::Status(PeerStatus {
+                safe_slots: Some(slots),
+                ..crate::testing::said(1000)
+            })
+        };
+        let one_copy = [
+            report("b", safe(with_slot.slots.clone())),
+            report("c", safe(BTreeSet::new())),
+        ];
+        assert_eq!(with_slot.able(&one_copy, false), Ok(vec!["b".into()]));
         assert!(
             is_synchronous(&settings, &cluster, &"c".into())
                 && !is_synchronous(&settings, &cluster, &"d".into())
