@@ -65,14 +65,6 @@ pub fn follow(view: &View, cluster: &Cluster, running: &RunningServer, now: Inst
     match wanted_upstream(view, cluster, member) {
         Some(wanted) if differs(running, &wanted) => follow_leader(view, now, wanted),
         _ => {
-            if let Some(verdict) = copy_slots_when_ready(view, cluster, member, now) {
-                return verdict;
-            }
-            let not_owed = view
-                .slots
-                .copies
-                .awaited()
-                .then_some(ViewUpdate::SlotCopyNotNeeded);
             let standby = view.settings.standby_cluster.is_some();
             let me = view.me.name.clone();
             let reason = match running.stream_error.clone() {
@@ -83,10 +75,14 @@ pub fn follow(view: &View, cluster: &Cluster, running: &RunningServer, now: Inst
                     standby,
                 },
             };
-            Verdict {
-                update: not_owed,
+            copy_slots_when_ready(view, cluster, member, &reason, now).unwrap_or_else(|| Verdict {
+                update: view
+                    .slots
+                    .copies
+                    .awaited()
+                    .then_some(ViewUpdate::SlotCopyNotNeeded),
                 ..Verdict::hold(reason)
-            }
+            })
         }
     }
 }
@@ -97,6 +93,7 @@ fn copy_slots_when_ready(
     view: &View,
     cluster: &Cluster,
     leader: &Member,
+    following: &Reason,
     now: Instant,
 ) -> Option<Verdict> {
     let running = view.running()?;
@@ -108,6 +105,7 @@ fn copy_slots_when_ready(
             Verdict::start(view, now, check, Reason::AwaitingSyncRelease)
         }
         CopyStep::Now => copy_slots(view, Operation::CopySlots { from, slots }, now),
+        CopyStep::Yield => Verdict::hold(following.clone()),
         CopyStep::Wait(until, reason) => Verdict::hold_until(reason, until),
         CopyStep::Record(update, reason) => {
             let soon = Verdict::hold_until(reason, now + Duration::from_millis(1));

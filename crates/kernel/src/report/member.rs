@@ -83,6 +83,7 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         supports_challenges: true,
         heartbeat: None,
         failsafe_hold: false,
+        yields_sync: view.slots.copies.yields_since.is_some(),
         failsafe_ack: None,
         failsafe_releases: Default::default(),
         detects_rollback: true,

@@ -17,6 +17,7 @@
 //!   standbys request their removal from the synchronous set, and the primary releases them one at
 //!   a time, waiting up to 6 s for a replacement. After 10 s or `2 * loop_wait`, whichever is
 //!   longer, the standby restarts regardless, because the slot would otherwise never become safe.
+//!   For a consumer's slot, it only yields its place, which has no effect without a replacement.
 
 use super::chain::consumer_slots;
 use super::memory::Copies;
@@ -44,6 +45,8 @@ const STANDBY_RESTART_ALLOWANCE: Duration = Duration::from_secs(4);
 /// positions.
 const SLOT_CREATION_ALLOWANCE: Duration = Duration::from_secs(10);
 
+/// The time that the leader needs to replace a synchronous standby.
+const REPLACEMENT_ALLOWANCE: Duration = Duration::from_secs(10);
 /// How long a standby waits for each one that restarts before it.
 const TURN_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -59,42 +62,32 @@ pub fn needed_copy(
     }
     let wants = wanted(view, cluster, running, now);
     let slots = missing(view, running, &wants);
-    let is_postponed = slots.len() == postponed(view, cluster, &slots, &wants).count();
+
     let waits = view.slots.next_copy_at().is_some_and(|at| now < at);
-    (!is_postponed && !waits).then_some(slots)
+    (!slots.is_empty() && !waits).then_some(slots)
 }
 
 /// An application must not be able to make commits asynchronous. Without a replacement, a standby
 /// therefore copies a consumer's slot only after it has been restarted for another reason.
-fn postponed<'s>(
-    view: &View,
-    cluster: &Cluster,
-    missing: &'s BTreeMap<String, Decoding>,
-    wants: &WantedSlots,
-) -> impl Iterator<Item = &'s String> {
-    missing.keys().filter(move |name| {
-        wants.of_consumers.contains_key(*name)
-            && view.settings.sync_mode() != SyncMode::Off
-            && is_waited_for(view)
-            && !has_streaming_replacement(view, cluster)
-            && !view.slots.copies.listed_at_start.contains(*name)
+fn needs_replacement(view: &View, running: &RunningServer, wants: &WantedSlots) -> bool {
+    missing(view, running, wants).keys().all(|name| {
+        wants.of_consumers.contains_key(name) && !view.slots.copies.listed_at_start.contains(name)
     })
 }
 
-/// The postponed slots that need an operator, because no replacement is about to return.
+/// The slots that need an operator, because the leader has found no replacement for this standby.
 pub(super) fn awaiting_restart(
     view: &View,
-    cluster: &Cluster,
     running: &RunningServer,
     wants: &WantedSlots,
+    now: Instant,
 ) -> Vec<String> {
-    let mut others = cluster.other_members(&view.me.name);
-    if others.any(|it| !cluster.is_led_by(&it.name) && !it.doc.is_running()) {
-        return Vec::new();
+    let since = view.slots.copies.yields_since;
+    let is_overdue = since.is_some_and(|it| now >= it + REPLACEMENT_ALLOWANCE);
+    match is_overdue && needs_replacement(view, running, wants) {
+        true => missing(view, running, wants).into_keys().collect(),
+        false => Vec::new(),
     }
-    postponed(view, cluster, &missing(view, running, wants), wants)
-        .cloned()
-        .collect()
 }
 
 /// What a standby that needs slot copies does next.
@@ -104,6 +97,8 @@ pub enum CopyStep {
     Check,
     /// Copy the slots now.
     Now,
+    /// Keep following the leader until it has chosen another synchronous standby.
+    Yield,
     /// Record this update, then wait for the given reason.
     Record(ViewUpdate, Reason),
     /// Wait until this time for other slots, for other members, or for removal from the synchronous
@@ -121,7 +116,7 @@ pub fn next_step(
 ) -> CopyStep {
     waits_for_other_slots(view, cluster, running, now)
         .or_else(|| waits_for_turn(view, cluster, now))
-        .unwrap_or_else(|| await_release(view, cluster, now))
+        .unwrap_or_else(|| await_release(view, cluster, running, now))
 }
 
 /// No operator chooses when a consumer creates its slot, so the standbys restart one at a time.
@@ -170,7 +165,12 @@ fn waits_for_other_slots(
 /// A synchronous standby requests its removal from the synchronous set before it stops, so that no
 /// commit waits for it. Asynchronous standbys restart immediately. The leader releases one standby
 /// at a time, as soon as a replacement is available.
-fn await_release(view: &View, cluster: &Cluster, now: Instant) -> CopyStep {
+fn await_release(
+    view: &View,
+    cluster: &Cluster,
+    running: &RunningServer,
+    now: Instant,
+) -> CopyStep {
     if view.settings.sync_mode() == SyncMode::Off || !is_waited_for(view) {
         return CopyStep::Now;
     }
@@ -179,6 +179,7 @@ fn await_release(view: &View, cluster: &Cluster, now: Instant) -> CopyStep {
     let Copies {
         needed_since,
         release_requested_at,
+        yields_since,
         ..
     } = view.slots.copies;
     if let Some(since) = release_requested_at {
@@ -187,6 +188,9 @@ fn await_release(view: &View, cluster: &Cluster, now: Instant) -> CopyStep {
     let Some(needed_since) = needed_since else {
         return CopyStep::Check;
     };
+    if needs_replacement(view, running, &wanted(view, cluster, running, now)) {
+        return yields_since.map_or_else(|| record(ViewUpdate::YieldsForCopy), |_| CopyStep::Yield);
+    }
     let request_at = if leader_serializes_releases(cluster) {
         needed_since + SYNC_STANDBY_COPY_DELAY
     } else {

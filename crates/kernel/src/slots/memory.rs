@@ -42,6 +42,8 @@ pub struct Copies {
     pub needed_since: Option<Instant>,
     /// When this standby requested its removal from the synchronous set for the copy.
     pub release_requested_at: Option<Instant>,
+    /// Since when this standby has offered its place in the synchronous set to any other.
+    pub yields_since: Option<Instant>,
     /// The consumers' slots that existed when PostgreSQL was restarted, until the next attempt.
     pub listed_at_start: BTreeSet<String>,
 }
@@ -70,11 +72,10 @@ impl Copies {
 
     /// No copy is needed any more.
     pub(crate) fn clear_pending(&mut self) {
-        (
-            self.others_awaited_since,
-            self.needed_since,
-            self.release_requested_at,
-        ) = (None, None, None);
+        self.others_awaited_since = None;
+        self.needed_since = None;
+        self.release_requested_at = None;
+        self.yields_since = None;
     }
 }
 

@@ -26,7 +26,7 @@ pub fn notes(view: &View, now: Instant) -> Vec<SlotNote> {
             .flat_map(|slot| of_slot(view, running, &wants, slot)),
     );
     notes.extend(failing(view, running));
-    for name in copy::awaiting_restart(view, cluster, running, &wants) {
+    for name in copy::awaiting_restart(view, running, &wants, now) {
         let text = err!(
             "it does not fail over yet, because its copy needs a restart of the only synchronous standby",
             hint = "run pgherd restart for {}; commits do not wait for it meanwhile",

@@ -24,6 +24,8 @@ pub enum ViewUpdate {
     /// It is this standby's turn to copy slots, so it requests removal from the synchronous
     /// standbys.
     LeavesForCopy,
+    /// Like `LeavesForCopy`, but only if the leader has a replacement.
+    YieldsForCopy,
     /// The standby no longer needs copies of slots.
     SlotCopyNotNeeded,
     /// The member named by `replicatefrom` lacks WAL.

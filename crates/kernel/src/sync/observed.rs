@@ -136,7 +136,7 @@ impl View {
                 presence,
                 nosync: tags.nosync,
                 nofailover: !tags.allows_promotion()
-                    || doc.is_some_and(|doc| doc.ineligible.is_some())
+                    || doc.is_some_and(|doc| doc.ineligible.is_some() || doc.yields_sync)
                     || cluster.is_some_and(|it| it.prefers_another_host(name)),
                 sync_priority: tags.sync_rank(),
                 replicate_from: tags.replicatefrom.as_deref().map(SyncName::from),

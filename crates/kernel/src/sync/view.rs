@@ -34,7 +34,7 @@ pub struct SyncMember {
     pub presence: Presence,
     /// Tag `nosync`.
     pub nosync: bool,
-    /// The member cannot be promoted, because of its tags or a reason that it has published.
+    /// The member is chosen last, because it cannot or should not be promoted.
     pub nofailover: bool,
     /// Tag `sync_priority`; 0 or less means never.
     pub sync_priority: i32,

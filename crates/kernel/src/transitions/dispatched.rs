@@ -148,6 +148,7 @@ impl View {
             }
             ViewUpdate::RefusesRequest(refused) => self.operator.refuse(refused.clone()),
             ViewUpdate::OtherSlotsAwaited => self.slots.copies.others_awaited_since = Some(now),
+            ViewUpdate::YieldsForCopy => self.slots.copies.yields_since = Some(now),
             ViewUpdate::LeavesForCopy => self.slots.copies.release_requested_at = Some(now),
             ViewUpdate::SlotCopyNotNeeded => self.slots.copies.clear_pending(),
             ViewUpdate::Detours(detour) => self.upstream.begin_detour(detour.clone()),

@@ -459,3 +459,42 @@ fn release_requests_are_not_staggered_if_the_leader_serializes_them() {
         );
     }
 }
+
+#[test]
+fn for_a_consumers_slot_a_standby_waits_until_the_leader_has_replaced_it() {
+    let key = |standby: &str| {
+        SyncSeen::Valid(SyncKey {
+            leader: Some("b".into()),
+            standbys: [standby.into()].into(),
+            ..SyncKey::default()
+        })
+    };
+    let slot = pgherd_types::ConsumerSlot {
+        decoding: Decoding {
+            database: "shop".into(),
+            plugin: "pgoutput".into(),
+        },
+        failover: false,
+        is_idle: false,
+    };
+    let (mut view, _) = known(replica(), &["cdc"])
+        .with_view(|it| (it.settings.slots.adopts, it.settings.sync.mode) = (true, SyncMode::On))
+        .with_cluster(|it| {
+            (it.sync, it.status.consumer_slots) = (key("a"), [("cdc".into(), slot)].into())
+        })
+        .decide();
+    finish_check(&mut view, OperationEnd::Done);
+    let (now, later) = (Now::default().at_ms(60_000), Now::default().at_ms(82_000));
+    view.dispatched(&decide(&view, now), now);
+    let waiting = decide(&view, later);
+    assert_eq!(waiting.reason.id(), "Following");
+    let yields =
+        |it: &DcsWrite| matches!(it, DcsWrite::Member(doc) if doc.yields_sync && !doc.tags.nosync);
+    assert!(waiting.upkeep.writes.iter().any(yields));
+    let replaced = Cluster {
+        sync: key("c"),
+        ..Cluster::clone(view.cluster.get().unwrap())
+    };
+    view.read(replaced.into(), later);
+    assert_eq!(copied(&decide(&view, later)), "cdc from b");
+}
