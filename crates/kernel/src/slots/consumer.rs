@@ -73,9 +73,8 @@ pub(crate) fn present(view: &View) -> Option<Vec<String>> {
 /// Standbys restart for their copies in the order of their names. Returns those before this one,
 /// and whether each has finished.
 pub(super) fn earlier_standbys<'c>(view: &View, cluster: &'c Cluster) -> Vec<(&'c Member, bool)> {
-    let copied = Vec::from_iter(
-        consumer_slots(&view.settings, cluster).filter(|(_, it)| !it.failover && !it.is_idle),
-    );
+    let copied =
+        Vec::from_iter(consumer_slots(&view.settings, cluster).filter(|(_, it)| !it.failover));
     let is_earlier = |it: &&Member| {
         !copied.is_empty()
             && it.name < view.me.name
