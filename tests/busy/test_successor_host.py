@@ -85,6 +85,9 @@ def test_an_asynchronous_standby_catches_up_from_an_unfit_one(cluster) -> None:
     cluster.cli("edit-config", "--force", "--set", "synchronous_mode=off").check_returncode()
     cluster.wait_for_problem(primary, "host_unfit", unfit)
     with cluster.replication_blocked(primary, fit):
+        primary.query("CREATE TABLE batch AS SELECT generate_series(1, 100000)")
+        position = primary.scalar("SELECT pg_current_wal_lsn() - '0/0'")
+        wait_until("the lag exceeds maximum_lag_on_failover", lambda: cluster.json_key("status")["optime"] >= position)
         primary.query("CREATE TABLE last_commit AS SELECT 1 AS id")
         wait_until("only the unfit standby has the commit", lambda: unfit.scalar("SELECT id FROM last_commit"))
         with primary.vanished():

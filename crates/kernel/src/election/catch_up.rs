@@ -2,13 +2,36 @@
 //! of the DCS. The best candidate then streams it from that member, and wins afterwards. It also catches
 //! up from a member whose host has more defects.
 
-use crate::View;
 use crate::eligibility::facts::Facts;
-use pgherd_types::{Candidacy, Cluster, PeerReport, PeerResponse, Role, RunningServer, Upstream};
+use crate::steps::set_upstream;
+use crate::verdict::Verdict;
+use crate::{Reason, View};
+use pgherd_types::{
+    Candidacy, Cluster, Instant, PeerReport, PeerResponse, Role, RunningServer, Upstream,
+};
+
+/// Connects to the source, if there is one. `wait` gives the verdict from then on.
+pub(super) fn step(
+    view: &View,
+    cluster: &Cluster,
+    running: &RunningServer,
+    reports: &[PeerReport],
+    now: Instant,
+    wait: impl FnOnce(Reason) -> Verdict,
+) -> Option<Verdict> {
+    let source = source(view, cluster, running, reports)?;
+    let peer = source.member.clone();
+    let reason = Reason::CatchingUp { peer };
+    let verdict = match running.follows(&source) {
+        true => wait(reason),
+        false => set_upstream(view, now, Some(source), reason),
+    };
+    Some(verdict.after_observation())
+}
 
 /// The member to stream from. There is none if an eligible member is ahead, because it could be
 /// promoted below the new position. WAL of another timeline may not continue the local WAL.
-pub(super) fn source(
+fn source(
     view: &View,
     cluster: &Cluster,
     running: &RunningServer,

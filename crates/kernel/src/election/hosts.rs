@@ -3,6 +3,8 @@
 
 use super::ranking::counts;
 use crate::View;
+use crate::eligibility::conditions::lag;
+use crate::eligibility::facts::{Facts, Received};
 use core::time::Duration;
 use pgherd_types::{Candidacy, Cluster, FailoverKey, MemberName, PeerReport, PeerResponse};
 
@@ -21,9 +23,13 @@ pub(super) fn better_candidate<'r>(
         let PeerResponse::Status(peer) = response else {
             return false;
         };
+        let facts = Facts {
+            received: Received::Electable(cluster.status.optime),
+            ..Facts::reported(&view.settings, cluster, name, peer)
+        };
         cluster.defect_count(name) < cluster.defect_count(me)
             && counts(peer)
-            && peer.candidacy == Candidacy::Runs
+            && (peer.candidacy == Candidacy::Runs || lag(&facts).is_some())
             && peer.timeline == timeline
             && request.is_none_or(|it| {
                 it.leader.as_ref() != Some(name) && it.candidate.as_ref() != Some(me)
@@ -35,7 +41,7 @@ pub(super) fn better_candidate<'r>(
 #[cfg(test)]
 mod tests {
     use crate::testing::*;
-    use pgherd_types::{PeerResponse, PeerStatus};
+    use pgherd_types::{Candidacy, Lsn, PeerResponse, PeerStatus};
 
     fn election(unfit: &[&str], c: PeerResponse) -> Case {
         replica()
@@ -69,5 +75,23 @@ mod tests {
             ..said(1000)
         });
         check(election(&["c"], preferred), "Acquire", "Acquiring");
+    }
+
+    #[test]
+    fn lag_does_not_exclude_the_better_member() {
+        let after = |case: Case, position| {
+            case.with_view(|it| it.settings.maximum_lag_on_failover = 10)
+                .with_cluster(|it| it.status.optime = Lsn(position))
+        };
+        check(
+            after(election(&["c"], responded(2000)), 2000),
+            "Start Follow",
+            "CatchingUp",
+        );
+        let lagging = PeerResponse::Status(PeerStatus {
+            candidacy: Candidacy::Barred,
+            ..said(500)
+        });
+        check(after(election(&["a"], lagging), 1000), "Hold", "GivesWay");
     }
 }

@@ -34,7 +34,7 @@ use crate::situation::Situation;
 use crate::state::peers::{
     FRESHNESS_TIMEOUT, PROBE_INTERVAL, PROBE_TIMEOUT_MS, PeerRound, ROUND_MAX_AGE,
 };
-use crate::steps::{acquire_once, probe_once, set_upstream};
+use crate::steps::{acquire_once, probe_once};
 use crate::sync::Ballot;
 use crate::verdict::Verdict;
 use crate::{Reason, View, registry, slots, standby_cluster};
@@ -108,6 +108,9 @@ pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) ->
         return observe_and_probe(view, cluster, responses, now);
     }
     if let Some(Verdict { reason, .. }) = facts.obstacle(Override::Yes) {
+        if matches!(reason, Reason::LagTooLarge { .. }) {
+            return reduce_lag(view, cluster, running, responses, reason, now);
+        }
         return Verdict::hold_until(reason, now + PEER_STATUS_MAX_AGE);
     }
     if let Some(until) = wal_still_arrives(view, running, lost_at, now) {
@@ -144,6 +147,25 @@ pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) ->
         .step(),
         None => probe_once(view, others, now, Reason::AskingPeers),
     }
+}
+
+/// A lagging member becomes eligible if it can fetch the missing WAL from another standby.
+fn reduce_lag(
+    view: &View,
+    cluster: &Cluster,
+    running: &RunningServer,
+    responses: Option<&PeerRound>,
+    reason: Reason,
+    now: Instant,
+) -> Verdict {
+    let peers = election_peers(view, cluster, now);
+    if responses.is_none() && !peers.is_empty() {
+        return probe_once(view, peers, now, reason);
+    }
+    let wait = |reason| Verdict::hold_until(reason, now + PEER_STATUS_MAX_AGE);
+    responses
+        .and_then(|it| catch_up::step(view, cluster, running, &it.reports, now, wait))
+        .unwrap_or_else(|| wait(reason))
 }
 
 /// An election in which this node is eligible and the other members have responded.
@@ -227,14 +249,15 @@ impl Election<'_> {
     }
 
     fn catch_up(&self) -> Option<Verdict> {
-        let reports = &self.responses.reports;
-        let source = catch_up::source(self.view, self.cluster, self.running, reports)?;
-        let peer = source.member.clone();
-        let reason = Reason::CatchingUp { peer };
-        if self.running.follows(&source) {
-            return Some(self.retry(reason));
-        }
-        Some(set_upstream(self.view, self.now, Some(source), reason))
+        let (reports, wait) = (&self.responses.reports, |reason| self.retry(reason));
+        catch_up::step(
+            self.view,
+            self.cluster,
+            self.running,
+            reports,
+            self.now,
+            wait,
+        )
     }
 
     /// A member key that stands in for an unusable response shows no acknowledgement, so only real
