@@ -16,6 +16,9 @@ fn differences<'c>(me: &MemberName, cluster: &'c Cluster) -> Option<BTreeMap<&'c
         cluster.doc_of(me).filter(|it| it.is_running())?,
     );
     let (ours, theirs) = (doc.host.as_ref()?, leader.doc.host.as_ref()?);
+    if ours.is_incomplete || theirs.is_incomplete {
+        return None;
+    }
     let mut found = BTreeMap::new();
     for name in ours.parameters.keys().chain(theirs.parameters.keys()) {
         let [here, there] = [ours, theirs].map(|it| {

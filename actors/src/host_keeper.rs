@@ -40,35 +40,38 @@ pub(crate) async fn keep(
     let mut pause = FILE_POLL_INTERVAL;
     while !matches!(timeout(pause, triggers.changed()).await, Ok(Err(_))) {
         let previous = std::mem::replace(&mut seen, *triggers.borrow_and_update());
-        let is_requested = seen.request != previous.request;
-        if seen.in_recovery != previous.in_recovery && !is_requested {
-            (due_at, pause) = (boottime(), SETTLING_TIME);
-            continue;
-        }
-        pause = FILE_POLL_INTERVAL;
         let published = report.clone();
-        if seen.in_recovery.is_some() {
-            let has_changed = check.has_host_changed(&server).await;
-            if has_changed || is_requested || boottime() >= due_at {
-                let interval = pass(&mut check, &server, &mut report).await;
-                pause = interval.clamp(SETTLING_TIME, pause);
-                // `pg_reload_conf()` may follow the change of a file.
-                due_at = boottime()
-                    + if has_changed {
-                        interval.min(RETRY_INTERVAL)
-                    } else {
-                        interval
-                    };
+        pause = FILE_POLL_INTERVAL;
+        if let Some(is_standby) = seen.in_recovery {
+            let report = report.get_or_insert_with(|| HostReport {
+                is_incomplete: true,
+                ..HostReport::default()
+            });
+            if seen.in_recovery != previous.in_recovery && seen.request == previous.request {
+                (due_at, pause) = (boottime(), SETTLING_TIME);
+            } else {
+                let has_changed = check.has_host_changed(&server).await;
+                if has_changed || report.checked_for != seen.request || boottime() >= due_at {
+                    let interval = pass(&mut check, &server, seen.request, report).await;
+                    pause = interval.clamp(SETTLING_TIME, pause);
+                    // `pg_reload_conf()` may follow the change of a file.
+                    due_at = boottime()
+                        + if has_changed {
+                            interval.min(RETRY_INTERVAL)
+                        } else {
+                            interval
+                        };
+                }
             }
-        }
-        if let Some(report) = &mut report {
-            report.checked_for = seen.request;
-            if seen.in_recovery == Some(true) {
+            if is_standby {
                 report.unlogged_tables.clear();
             }
-            if Some(&*report) != published.as_ref() {
-                mailbox::send(&checked, HostChecked(report.clone()));
-            }
+        } else if let Some(report) = &mut report {
+            // No check is possible, so the leader need not wait for one.
+            report.checked_for = seen.request;
+        }
+        if let Some(changed) = report.as_ref().filter(|_| report != published) {
+            mailbox::send(&checked, HostChecked(changed.clone()));
         }
     }
 }
@@ -77,13 +80,14 @@ pub(crate) async fn keep(
 async fn pass(
     check: &mut HostCheck,
     server: &Postgres,
-    report: &mut Option<HostReport>,
+    request: Option<Revision>,
+    report: &mut HostReport,
 ) -> Duration {
     let result = match check.pass(server, PASS_BUDGET).await {
         Ok(result) => result,
         Err(cause) => {
             log::debug!("could not check the host: {cause}");
-            return RETRY_INTERVAL;
+            return FILE_POLL_INTERVAL;
         }
     };
     for failure in &result.failures {
@@ -95,7 +99,11 @@ async fn pass(
     }
     let is_settled =
         result.findings.is_empty() && result.report.unchecked_databases <= result.failures.len();
-    match (report.insert(result.report).is_incomplete, is_settled) {
+    *report = HostReport {
+        checked_for: request,
+        ..result.report
+    };
+    match (report.is_incomplete, is_settled) {
         (true, _) => Duration::ZERO,
         (false, false) => RETRY_INTERVAL,
         (false, true) => PASS_INTERVAL,

@@ -18,7 +18,7 @@ pub struct HostReport {
     pub unlogged_tables: Vec<String>,
     /// The number of databases that have changed since they were last checked.
     pub unchecked_databases: usize,
-    /// Some of them have never been visited.
+    /// The first check of all databases has not finished.
     pub is_incomplete: bool,
     /// The revision of the last switchover request that preceded the check.
     pub checked_for: Option<Revision>,

@@ -54,7 +54,7 @@ pub(super) fn require(
     match unfit.first().filter(|_| fit.is_empty()) {
         Some(name) if is_incomplete(name) => bail!(
             "{name} has not yet checked that its host can serve every database",
-            hint = "retry in a few minutes, or use pgherd switchover --allow-unfit"
+            hint = "retry later, run pgherd doctor there, or use pgherd switchover --allow-unfit"
         ),
         Some(name) => bail!(
             "the host of {name} cannot serve every database ({})",
