@@ -8,7 +8,7 @@ use pgherd_conditions::member_key::PGBOUNCER_FAILING;
 use pgherd_types::{Cluster, HostReport};
 use std::time::Duration;
 
-const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub async fn warn(session: &Session<'_>, scope: &str, cluster: &Cluster, action: &str) {
     let print = |text| {
@@ -33,7 +33,7 @@ pub async fn warn(session: &Session<'_>, scope: &str, cluster: &Cluster, action:
         .running_primary()
         .and_then(|it| it.doc.host.as_ref())
     {
-        let mut report = local_report(session, scope).await.unwrap_or_default();
+        let mut report = local_report(session, scope).await;
         let missing = Vec::from_iter(
             published
                 .unlogged_tables
@@ -56,12 +56,13 @@ pub async fn warn(session: &Session<'_>, scope: &str, cluster: &Cluster, action:
 }
 
 /// The published report may be minutes old, and every member has the same catalogs.
-async fn local_report(session: &Session<'_>, scope: &str) -> Option<HostReport> {
-    let options = postgres_options(&session.local_member(scope)?);
-    let check = pgherd_postgres::check_host(&options, CHECK_TIMEOUT / 2);
-    let result = tokio::time::timeout(CHECK_TIMEOUT, check)
-        .await
-        .ok()?
-        .ok()?;
-    Some(result.report)
+async fn local_report(session: &Session<'_>, scope: &str) -> HostReport {
+    let mut report = HostReport::default();
+    if let Some(member) = session.local_member(scope) {
+        let options = postgres_options(&member);
+        let search = pgherd_postgres::find_unlogged_tables(&options, &mut report.unlogged_tables);
+        // The published report makes up for an incomplete search.
+        let _ = tokio::time::timeout(CHECK_TIMEOUT, search).await;
+    }
+    report
 }

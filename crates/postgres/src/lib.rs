@@ -41,7 +41,7 @@ pub use data_dir::in_place::kept::discard as discard_kept_data;
 pub use data_dir::segment_check::run_if_requested as check_restored_segment;
 pub use data_dir::tool::words as command_words;
 pub use data_dir::wal_end::{WAL_SEARCH_TIMEOUT, wal_end, wal_end_on_disk};
-pub use observe::host_check::{HostCheck, HostResult, check_host};
+pub use observe::host_check::{HostCheck, HostResult, check_host, find_unlogged_tables};
 pub use observe::server_check::{ServerCheck, check_server};
 pub use observe::{Observation, Observer, find_wal_end, needs_wal_end};
 pub use operations::adopt::announce as announce_adoption;

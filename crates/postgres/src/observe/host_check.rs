@@ -66,6 +66,24 @@ pub async fn check_host(
     HostCheck::default().run(options, &config, budget).await
 }
 
+/// Adds the unlogged tables of each database to `found`, the most recently modified database first.
+pub async fn find_unlogged_tables(
+    options: &PostgresOptions,
+    found: &mut Vec<String>,
+) -> Result<(), SqlError> {
+    let config = cache_file::cached_config(options);
+    let address = session::address(options, &config, options.use_unix_socket);
+    let session = Session::open(options, &address, STATEMENT_TIMEOUT).await?;
+    let mut all = databases(session, options).await?;
+    all.sort_by_key(|(_, modified_at)| Reverse(*modified_at));
+    for (name, _) in all {
+        if let Ok(session) = Session::open_in(&name, options, &address, STATEMENT_TIMEOUT).await {
+            found.extend(session.column(database::UNLOGGED_TABLES).await?);
+        }
+    }
+    Ok(())
+}
+
 impl HostCheck {
     /// Whether a package or the configuration may have changed since the last call.
     pub async fn has_host_changed(&mut self, server: &Postgres) -> bool {
@@ -104,14 +122,7 @@ impl HostCheck {
         let session = Session::open(options, &address, STATEMENT_TIMEOUT).await?;
         self.profile.update(&session, options).await?;
         let is_standby = session.column("SELECT pg_is_in_recovery()").await? == ["t"];
-        let rows = session.rows(DATABASES, STATEMENT_TIMEOUT).await?;
-        drop(session);
-        let base = options.data_dir.join("base");
-        let read = move || {
-            let all = rows.iter().filter_map(|it| it.get(0).zip(it.get(1)));
-            Vec::from_iter(all.map(|(name, oid)| (name.to_owned(), modified_at(&base.join(oid)))))
-        };
-        let databases = spawn_blocking(read).await.map_err(SqlError::Unreachable)?;
+        let databases = databases(session, options).await?;
         let mut known = std::mem::take(&mut self.databases);
         for (name, modified_at) in databases {
             let mut visit = known.remove(&name).unwrap_or_default();
@@ -213,6 +224,20 @@ impl HostCheck {
             failures,
         }
     }
+}
+
+/// The databases, and when each was last modified.
+async fn databases(
+    session: Session,
+    options: &PostgresOptions,
+) -> Result<Vec<(String, Option<SystemTime>)>, SqlError> {
+    let rows = session.rows(DATABASES, STATEMENT_TIMEOUT).await?;
+    let base = options.data_dir.join("base");
+    let read = move || {
+        let all = rows.iter().filter_map(|it| it.get(0).zip(it.get(1)));
+        Vec::from_iter(all.map(|(name, oid)| (name.to_owned(), modified_at(&base.join(oid)))))
+    };
+    spawn_blocking(read).await.map_err(SqlError::Unreachable)
 }
 
 /// A new table or index changes the directory at once. Any other object changes `pg_depend` (2608)

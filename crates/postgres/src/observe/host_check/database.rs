@@ -13,7 +13,7 @@ use tokio_postgres::SimpleQueryRow;
 const SESSION_TIMEOUT: Duration = Duration::from_millis(2500);
 const NEEDS: &str = concat!("SET lock_timeout = 100;", include_str!("needs.sql"));
 /// Includes the sequences that belong to no table.
-const UNLOGGED_TABLES: &str = "SELECT format('%I.%s', current_database(), oid::regclass) \
+pub(super) const UNLOGGED_TABLES: &str = "SELECT format('%I.%s', current_database(), oid::regclass) \
     FROM pg_class WHERE relpersistence = 'u' AND (relkind = 'r' OR relkind = 'S' AND NOT EXISTS \
         (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = pg_class.oid \
             AND refclassid = classid)) ORDER BY 1";
