@@ -186,7 +186,13 @@ fn member(member: &ExplainedMember) -> String {
     let (name, reason) = (plain(&member.name), &member.reason);
     match (member.leads, member.could_lead) {
         (true, _) => format!("  {name}: leader"),
-        (false, true) => format!("  {name}: can take over"),
+        (false, true) => match &member.host_defects {
+            None => format!("  {name}: can take over"),
+            Some(defects) => format!(
+                "  {name}: would take over, but its host is unfit: {}",
+                plain(&defects.join(", ").as_str().into())
+            ),
+        },
         (false, false) => format!(
             "  {name}: would not take over ({}): {}",
             plain(&reason.id),

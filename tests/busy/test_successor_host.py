@@ -47,6 +47,7 @@ def test_a_missing_library_prevents_a_switchover_but_not_the_only_failover(clust
     assert "library audit" in refused.stdout and "--allow-unfit" in refused.stdout, refused
     assert cluster.leader() is primary
     cluster.wait_for_problem(primary, "host_unfit", standby)
+    assert "would take over, but its host is unfit: library audit" in cluster.cli("explain").stdout
     doctor = cluster.local_cli(standby, "doctor")
     assert doctor.returncode != 0 and doctor.stdout.count("database the shop: the library audit cannot be used") == 1, doctor
 

@@ -77,6 +77,7 @@ impl Coordinator {
             reason: self.reason_text(&candidate.name, &candidate.reason),
             outranked: candidate.is_outranked().then_some(true),
             obstacle: candidate.obstacle.map(Into::into),
+            host_defects: Some(candidate.host_defects).filter(|it| !it.is_empty()),
         }
     }
 

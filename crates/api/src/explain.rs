@@ -81,6 +81,8 @@ document! {
         outranked?: Option<bool>,
         /// A short form of the reason why the member is not eligible, to follow its name.
         obstacle?: Option<String>,
+        /// The libraries, collations and dictionaries that fail on its host, but not on the leader's.
+        host_defects?: Option<Vec<String>>,
     }
 }
 

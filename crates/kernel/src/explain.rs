@@ -26,6 +26,7 @@ use crate::state::server_history::ServerHistory;
 use crate::state::view::{Me, Seen};
 use crate::{Action, Decision, LeaseView, Reason, View, decide};
 use alloc::borrow::ToOwned;
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use pgherd_types::postgres::ControlState;
@@ -50,6 +51,8 @@ pub struct Candidate {
     pub reason: Reason,
     /// The summary of the row of the eligibility table that gives this reason.
     pub obstacle: Option<&'static str>,
+    /// What would stop working if the member took over.
+    pub host_defects: Vec<String>,
 }
 
 impl Candidate {
@@ -137,6 +140,11 @@ fn standby(
         could_lead,
         reason,
         obstacle: row.map(|(row, _)| row.summary),
+        host_defects: cluster
+            .new_defects(name)
+            .into_iter()
+            .map(String::from)
+            .collect(),
     }
 }
 
@@ -201,6 +209,7 @@ fn leading(view: &View, name: &MemberName, now: Now) -> Candidate {
         could_lead: true,
         reason,
         obstacle: None,
+        host_defects: Vec::new(),
     }
 }
 
