@@ -14,7 +14,8 @@ use pgherd_types::{AddressClaim, Cluster, Instant, LeaseGrant, MemberName, Postg
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) fn claim(view: &View, postgres: &PostgresState, now: Instant) -> AddressClaim {
-    let accepts_readers = view.shutdown.is_none() && !postgres.is_warm_standby();
+    let accepts_readers =
+        view.shutdown.is_none() && !postgres.is_warm_standby() && !view.server.lacks_wal(now);
     let Some(serving) = postgres.serving().filter(|_| accepts_readers) else {
         return AddressClaim::Absent;
     };
@@ -217,5 +218,14 @@ mod tests {
         assert!(holds(&paused(holding(alone(primary()))), 600_000));
         assert!(!holds(&paused(held_by(replica(), "c")), 600_000));
         assert!(!holds(&paused(holding(replica()).stopped()), 600_000));
+    }
+
+    #[test]
+    fn a_replica_whose_wal_is_gone_releases_the_address() {
+        for is_gone in [false, true] {
+            let mut view = view(replica().with_server(|it| it.wal_removed = is_gone));
+            view.virtual_ips = [READERS].into();
+            assert_eq!(holds(&view, 60_000), !is_gone);
+        }
     }
 }
