@@ -21,7 +21,7 @@ use pgherd_types::{Error, HostReport, err};
 use profile::Profile;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -40,6 +40,7 @@ pub struct HostCheck {
 #[derive(Debug, Default)]
 struct Visit {
     at: Option<Instant>,
+    directory: PathBuf,
     /// The last modification of the database's directory or dependencies.
     modified_at: Option<SystemTime>,
     /// There was a modification after the last visit.
@@ -75,8 +76,8 @@ pub async fn find_unlogged_tables(
     let address = session::address(options, &config, options.use_unix_socket);
     let session = Session::open(options, &address, STATEMENT_TIMEOUT).await?;
     let mut all = databases(session, options).await?;
-    all.sort_by_key(|(_, modified_at)| Reverse(*modified_at));
-    for (name, _) in all {
+    all.sort_by_key(|(.., modified_at)| Reverse(*modified_at));
+    for (name, ..) in all {
         if let Ok(session) = Session::open_in(&name, options, &address, STATEMENT_TIMEOUT).await {
             found.extend(session.column(database::UNLOGGED_TABLES).await?);
         }
@@ -124,10 +125,10 @@ impl HostCheck {
         let is_standby = session.column("SELECT pg_is_in_recovery()").await? == ["t"];
         let databases = databases(session, options).await?;
         let mut known = std::mem::take(&mut self.databases);
-        for (name, modified_at) in databases {
+        for (name, directory, modified_at) in databases {
             let mut visit = known.remove(&name).unwrap_or_default();
             visit.has_changed |= visit.at.is_none() || visit.modified_at != modified_at;
-            visit.modified_at = modified_at;
+            (visit.directory, visit.modified_at) = (directory, modified_at);
             self.databases.insert(name, visit);
         }
         let end = Instant::now() + budget;
@@ -142,7 +143,7 @@ impl HostCheck {
                 {
                     result = database::scan(&name, (options, &address), &mut self.crashes).await;
                 }
-                self.record(name, result);
+                self.record(name, result).await;
             }
         }
         let mut result = self.result(is_standby);
@@ -172,9 +173,14 @@ impl HostCheck {
         [first, others]
     }
 
-    fn record(&mut self, database: String, result: Result<Scan, SqlError>) {
+    async fn record(&mut self, database: String, result: Result<Scan, SqlError>) {
         let visit = self.databases.entry(database).or_default();
         (visit.at, visit.failure) = (Some(Instant::now()), None);
+        // The first session since the server's start has written `pg_internal.init`.
+        let directory = visit.directory.clone();
+        visit.modified_at = spawn_blocking(move || modified_at(&directory))
+            .await
+            .unwrap_or_default();
         match result {
             Ok(scan) => (visit.scan, visit.has_changed) = (scan, false),
             Err(cause) => visit.failure = Some(cause),
@@ -226,16 +232,22 @@ impl HostCheck {
     }
 }
 
-/// The databases, and when each was last modified.
+/// The databases, their directories, and when each was last modified.
 async fn databases(
     session: Session,
     options: &PostgresOptions,
-) -> Result<Vec<(String, Option<SystemTime>)>, SqlError> {
+) -> Result<Vec<(String, PathBuf, Option<SystemTime>)>, SqlError> {
     let rows = session.rows(DATABASES, STATEMENT_TIMEOUT).await?;
     let base = options.data_dir.join("base");
     let read = move || {
         let all = rows.iter().filter_map(|it| it.get(0).zip(it.get(1)));
-        Vec::from_iter(all.map(|(name, oid)| (name.to_owned(), modified_at(&base.join(oid)))))
+        Vec::from_iter(all.map(|(name, oid)| {
+            (
+                name.to_owned(),
+                base.join(oid),
+                modified_at(&base.join(oid)),
+            )
+        }))
     };
     spawn_blocking(read).await.map_err(SqlError::Unreachable)
 }
