@@ -1080,7 +1080,11 @@ mod tests {
         let case = replica()
             .unlocked()
             .with_cluster(|c| c.status.optime = Lsn(1000 + 1_048_577));
-        check(case, "Hold", "LagTooLarge");
+        check(
+            case.peers(vec![("b", silent()), ("c", silent())]),
+            "Hold",
+            "LagTooLarge",
+        );
         let case = replica()
             .unlocked()
             .with_cluster(|c| c.status.optime = Lsn(1000 + 1_048_576));
