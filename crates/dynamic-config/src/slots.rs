@@ -103,7 +103,7 @@ fn permanent(
             None => {
                 document.config_error(
                     key,
-                    format!("Bad value for slot '{name}' in permanent_slots: {value}"),
+                    format!("Bad value for slot '{name}' in permanent_slots"),
                     KEPT,
                 );
                 // A typo must not drop a slot that a consumer needs.

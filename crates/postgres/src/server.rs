@@ -25,6 +25,7 @@ pub(crate) mod managed_slots;
 pub(crate) mod monitoring;
 pub(crate) mod next_start;
 pub mod programs;
+pub(crate) mod redaction;
 pub mod scripts;
 pub(crate) mod server_binary;
 pub mod session;

@@ -272,3 +272,43 @@ fn doctor_checks_the_server_without_an_agent() {
         "{text}"
     );
 }
+
+#[test]
+fn a_rejected_value_is_neither_served_nor_logged() {
+    let cluster = cluster(1);
+    let node = &cluster.nodes[cluster.await_primary()];
+    let names = ["datestyle", "max_connections", "wal_keep_size", "work_mem"];
+    let mut config = eventually(PATIENCE, "the config key exists", || {
+        cluster.keys().get("config")
+    })
+    .json();
+    for name in names {
+        config["postgresql"]["parameters"][name] = "s3cret".into();
+    }
+    cluster
+        .keys()
+        .put("config", config.to_string().as_bytes(), 0);
+    let text =
+        |path| String::from_utf8_lossy(&node.get(path).expect("a response").body).into_owned();
+    eventually(PATIENCE, "all parameters are reported", || {
+        names
+            .iter()
+            .all(|it| text("/patroni").contains(it))
+            .then_some(())
+    });
+    fs::write(
+        node.data_dir().join("postgresql.auto.conf"),
+        "timezone = 's3cret'\n",
+    )
+    .expect("write the file");
+    node.signal_agent(Signal::HUP);
+    await_condition(node, "postgres_file_invalid");
+    for shown in [
+        text("/patroni"),
+        text("/summary"),
+        text("/cluster"),
+        node.log(),
+    ] {
+        assert!(!shown.contains("s3cret"), "{shown}");
+    }
+}

@@ -9,6 +9,7 @@ use crate::conditions::{SETTING_IGNORED, SETTING_REJECTED};
 use crate::config_files::render;
 use crate::process::error::Outcome;
 use crate::server::config_writers::ParameterProblems;
+use crate::server::redaction::without_values;
 use crate::server::{Postgres, files, server_binary};
 use crate::settings::units;
 use pgherd_state_file::names;
@@ -176,7 +177,7 @@ fn check(server: &Postgres, parameters: &BTreeMap<String, String>) -> Outcome<Ch
         });
     }
     let known: BTreeSet<&str> = parameters.keys().map(String::as_str).collect();
-    let errors = errors(&output.stderr)
+    let errors = errors(&without_values(&output.stderr))
         .filter(|(name, _)| known.contains(name.as_str()))
         .collect();
     Ok(CheckResult {

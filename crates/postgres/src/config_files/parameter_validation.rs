@@ -8,6 +8,7 @@ use crate::config_files::parameter_check::READABLE_MESSAGES;
 use crate::config_files::render;
 use crate::process::error::{Outcome, Tried};
 use crate::server::programs::ProgramOutput;
+use crate::server::redaction::without_values;
 use crate::settings::controlled::{is_controlled, unmet_requirement};
 use crate::settings::options::PostgresOptions;
 use crate::settings::server_config::{is_recovery_parameter, is_user_recovery_parameter};
@@ -202,7 +203,7 @@ impl<'a> Validator<'a> {
             self.bisect(first)?;
             return self.bisect(second);
         };
-        let cause = cause(&output.stderr);
+        let cause = cause(&without_values(&output.stderr));
         if cause.cause().is_empty() {
             bail!("postgres exited without a message");
         }

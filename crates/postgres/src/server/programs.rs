@@ -3,6 +3,7 @@
 use crate::process::control::OperationControl;
 use crate::process::environment;
 use crate::process::error::{OperationError, Outcome, Tried};
+use crate::server::redaction::without_values;
 use crate::settings::options::PostgresOptions;
 use pgherd_process::{PidFd, descendants};
 use pgherd_types::{Error, bail};
@@ -41,7 +42,7 @@ impl ProgramOutput {
 /// The last part of a text. If the text is truncated, the part begins with a whole line where
 /// possible.
 pub fn tail(text: &str) -> String {
-    let text = text.trim();
+    let text = without_values(text.trim());
     let mut from = text.len().saturating_sub(QUOTED_BYTES);
     while !text.is_char_boundary(from) {
         from += 1;

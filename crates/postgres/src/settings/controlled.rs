@@ -122,18 +122,17 @@ fn configured(
     let normalized = value.and_then(|it| accepted.normalize(it));
     report_invalid(
         name,
-        value.filter(|_| normalized.is_none()),
+        value.is_some() && normalized.is_none(),
         default,
         findings,
     );
     normalized
 }
 
-fn report_invalid(name: &str, invalid: Option<&str>, default: &str, findings: &FindingSet) {
-    let text = invalid.map(|value| {
+fn report_invalid(name: &str, is_invalid: bool, default: &str, findings: &FindingSet) {
+    let text = is_invalid.then(|| {
         err!(
-            "invalid value '{value}' for parameter {name} in the dynamic configuration; using \
-             {default}",
+            "invalid value for parameter {name} in the dynamic configuration; using {default}",
             hint = "correct it with pgherd edit-config"
         )
     });
@@ -174,7 +173,12 @@ fn cluster_name(scope: &str) -> String {
 pub(crate) fn wal_keep_size(shared: &BTreeMap<String, String>, findings: &FindingSet) -> String {
     let size = shared.get("wal_keep_size").map(String::as_str);
     let invalid = size.filter(|it| !keeps_enough_wal(it));
-    report_invalid("wal_keep_size", invalid, WAL_KEEP_DEFAULT, findings);
+    report_invalid(
+        "wal_keep_size",
+        invalid.is_some(),
+        WAL_KEEP_DEFAULT,
+        findings,
+    );
     if let Some(size) = size {
         return invalid.map_or(size, |_| WAL_KEEP_DEFAULT).to_owned();
     }
