@@ -161,6 +161,8 @@ pub struct MemberDoc {
     /// pgherd extension: the member has given a failsafe acknowledgement, or may have before it
     /// started, and does not take over until that has expired.
     pub failsafe_hold: bool,
+    /// pgherd extension: the member has the leader lock, although it shows no running primary.
+    pub may_become_primary: bool,
     /// pgherd extension: the leader should choose another synchronous standby, if there is one.
     pub yields_sync: bool,
     /// pgherd extension: identifies the failsafe acknowledgement that keeps the member out of

@@ -131,6 +131,7 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
         supports_challenges: is_true("pgherd_challenges"),
         heartbeat: document.or_default("pgherd_heartbeat"),
         failsafe_hold: is_true("pgherd_failsafe_hold"),
+        may_become_primary: is_true("pgherd_may_become_primary"),
         yields_sync: is_true("pgherd_yields_sync"),
         failsafe_ack: document.or_default("pgherd_failsafe_ack"),
         failsafe_releases: document.or_default("pgherd_failsafe_releases"),
@@ -288,6 +289,7 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
     put("pgherd_early_failover", flag(doc.early_failover));
     put("pgherd_challenges", flag(doc.supports_challenges));
     put("pgherd_failsafe_hold", flag(doc.failsafe_hold));
+    put("pgherd_may_become_primary", flag(doc.may_become_primary));
     put("pgherd_yields_sync", flag(doc.yields_sync));
     put("pgherd_failsafe_ack", json!(doc.failsafe_ack));
     put(

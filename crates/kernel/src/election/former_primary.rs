@@ -1,14 +1,17 @@
-//! After the leader lock has vanished without expiring ([`crate::state::leader_lease`]), no member
-//! may take it while its former holder may still accept writes.
+//! After the leader lock has vanished without an observed expiry ([`crate::state::leader_lease`]),
+//! no member may take it while its former holder may still accept writes.
 //!
 //! The lease was last renewed before the lock vanished, so the fence deadline lies less than one
 //! `ttl` later. The wait ends sooner with evidence that the former primary has stopped.
 
 use crate::View;
+use crate::state::dcs_rollback;
 use crate::state::leader_lease::VanishedLock;
+use alloc::collections::BTreeSet;
+use alloc::string::String;
 use pgherd_types::{
     Cluster, FailoverCause, Instant, LockEnd, Member, MemberName, Role, RunningServer, Server,
-    ServerPhase,
+    ServerPhase, SyncName,
 };
 
 impl View {
@@ -59,7 +62,10 @@ impl View {
 }
 
 fn has_stopped(view: &View, cluster: &Cluster, lock: &VanishedLock) -> bool {
-    let refuses = |(name, _): &(MemberName, _)| view.early.refuses_since(name, lock.noticed_at);
+    // Refused connections alone prove nothing: a firewall may reject them, or a backend survive.
+    let refuses = |(name, _): &(MemberName, _)| {
+        view.peers.may_exit_silently(name) && view.early.refuses_since(name, lock.noticed_at)
+    };
     if lock.holder.as_ref().is_some_and(refuses) {
         return true;
     }
@@ -71,31 +77,66 @@ fn has_stopped(view: &View, cluster: &Cluster, lock: &VanishedLock) -> bool {
     if was_handed_over {
         return true;
     }
-    if let Some((name, lease)) = &lock.holder {
+    let holder_has_stopped = lock.holder.as_ref().is_none_or(|(name, lease)| {
         // The lock is released only after the last commit, which may be before the shutdown ends.
-        let released = |member: &Member| {
-            member.lease == Some(*lease) && member.doc.state == ServerPhase::Stopping.as_str()
+        let released = |Member {
+                            doc, lease: own, ..
+                        }: &Member| {
+            *own == Some(*lease)
+                && doc.state == ServerPhase::Stopping.as_str()
+                && !doc.may_become_primary
         };
-        let member = cluster.members.get(name);
-        if member.is_some_and(|member| is_read_only_or_down(member) || released(member)) {
-            return true;
-        }
+        cluster
+            .members
+            .get(name)
+            .is_some_and(|it| is_read_only_or_down(it) || released(it))
+    });
+    // The operator of a recovery has stated that the missing databases are down.
+    let is_recovered = cluster.status.recovery.is_some() && !lock.early;
+    is_recovered || (holder_has_stopped && (lock.early || has_no_primary(view, cluster)))
+}
+
+/// This node may have missed a whole term. Every promotion first reserves a timeline, so only the
+/// member that has published the latest one can be a primary. Without such a member, any can.
+fn has_no_primary(view: &View, cluster: &Cluster) -> bool {
+    let stopped = || {
+        cluster
+            .members
+            .values()
+            .filter(|it| is_read_only_or_down(it))
+    };
+    let mut names = BTreeSet::from_iter(stopped().map(|it| SyncName::from(&it.name)));
+    names.insert(SyncName::from(&view.me.name));
+    names.extend(view.former_name(cluster));
+    if let Some((name, timeline)) = &cluster.status.published_by
+        && Some(*timeline) >= cluster.latest_timeline()
+    {
+        return names.contains(&name.into());
     }
-    // If the cause is unknown, an ordinary expiry is assumed unless the primary is visibly alive.
-    // Otherwise every start of a whole cluster would take a `ttl` longer.
-    let postgres = view.postgres.get();
-    !lock.early
-        && postgres.is_some_and(|postgres| {
-            match postgres.serving() {
+    let mut known = dcs_rollback::members(cluster);
+    known.extend(view.peers.last_seen().map(|(name, _)| name.into()));
+    let has_stopped_owner =
+        |slot: &String| *slot == view.me.slot_name() || stopped().any(|it| it.slot_name() == *slot);
+    let has_no_data = |name: &SyncName| {
+        cluster
+            .doc_of(name.member())
+            .is_some_and(|it| it.role == Some(Role::Uninitialized))
+    };
+    known.difference(&names).all(has_no_data)
+        && cluster.status.retain_slots.iter().all(has_stopped_owner)
+        && view
+            .postgres
+            .get()
+            .is_some_and(|postgres| match postgres.serving() {
                 Some(standby) => !streams_from_primary(cluster, standby),
                 // A frozen standby may still have its connection.
                 None => !matches!(postgres.server, Server::Unresponsive(_)),
-            }
-        })
+            })
 }
 
-fn is_read_only_or_down(member: &Member) -> bool {
-    matches!(member.doc.role, Some(Role::Replica | Role::StandbyLeader)) || member.doc.is_down()
+fn is_read_only_or_down(Member { doc, .. }: &Member) -> bool {
+    !doc.may_become_primary
+        && (matches!(doc.role, Some(Role::Replica | Role::StandbyLeader)) || doc.is_down())
 }
 
 fn streams_from_primary(cluster: &Cluster, standby: &RunningServer) -> bool {

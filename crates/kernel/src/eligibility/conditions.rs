@@ -95,7 +95,7 @@ pub fn failsafe_ack(it: &Facts) -> Option<Verdict> {
     None
 }
 
-/// The lock has vanished without expiring, and its holder may still accept writes.
+/// The lock was not seen to expire, and its holder may still accept writes.
 pub fn unfenced_primary(it: &Facts) -> Option<Verdict> {
     let (view, now) = it.local?;
     let deadline = view.former_fence_deadline()?;
@@ -104,8 +104,8 @@ pub fn unfenced_primary(it: &Facts) -> Option<Verdict> {
         left_s: now.until(deadline).as_secs(),
         is_unexpected: view.lock_was_removed(),
     };
-    let is_early = view.leader_lease.vanished().is_some_and(|lock| lock.early);
-    Some(if is_early && now < deadline {
+
+    Some(if now < deadline {
         Verdict::hold_until(reason, deadline)
     } else {
         Verdict::hold(reason).after_observation()

@@ -83,6 +83,7 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         supports_challenges: true,
         heartbeat: None,
         failsafe_hold: false,
+        may_become_primary: may_become_primary(view, now),
         yields_sync: view.slots.copies.yields_since.is_some(),
         failsafe_ack: None,
         failsafe_releases: Default::default(),
@@ -130,6 +131,19 @@ fn supports_early_failover(running: Option<&RunningServer>) -> bool {
         }
     };
     running.is_none_or(|running| running.sync.waits_for_standbys() && version_fits(running))
+}
+
+/// If the leader key is deleted during a promotion or a restart, the other members must not take
+/// this member's role or state as evidence that it accepts no writes.
+fn may_become_primary(view: &View, now: Instant) -> bool {
+    let operation = view.operation.as_ref().map(|it| &it.operation);
+    let has_begun = matches!(
+        operation,
+        Some(Operation::Promote { .. } | Operation::StartPrimary)
+    );
+    (has_begun || view.lock(now) != LeaderLock::NotHeld)
+        && view.settings.standby_cluster.is_none()
+        && (role(view, now), phase(view)) != (Role::Primary, ServerPhase::Running)
 }
 
 /// The tags to publish. A standby that is about to stop sets `nosync`, to be removed from the

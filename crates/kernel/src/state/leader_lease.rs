@@ -31,7 +31,7 @@ enum State {
     /// No other member can be a primary by virtue of its lease.
     #[default]
     Clear,
-    /// The DCS has not been read yet.
+    /// The DCS has not been read yet, or not during the last term.
     Unread,
     Held(Watched),
     Vanished(VanishedLock),
@@ -64,7 +64,7 @@ pub struct VanishedLock {
 }
 
 impl LeaderLease {
-    /// The state of an agent that has just started.
+    /// The state of an agent that has just started, or has missed a term.
     pub fn unread() -> Self {
         Self(State::Unread)
     }

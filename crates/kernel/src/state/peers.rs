@@ -38,6 +38,7 @@ struct Peer {
     published_on: Option<(Timeline, Instant)>,
     seen_at: Instant,
     shutting_down: bool,
+    runs_pgherd: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -79,6 +80,13 @@ impl Peers {
     /// Whether the member has announced a clean stop, and has not started since.
     pub fn has_left(&self, name: &MemberName) -> bool {
         self.known.get(name).is_some_and(|peer| peer.shutting_down)
+    }
+
+    /// Whether the member may stop cleanly without leaving a record of that in the DCS.
+    pub fn may_exit_silently(&self, name: &MemberName) -> bool {
+        self.known
+            .get(name)
+            .is_some_and(|it| it.shutting_down || !it.runs_pgherd)
     }
 
     pub fn site(&self, name: &MemberName) -> Option<&str> {
@@ -133,6 +141,7 @@ impl Peers {
         let peer = self.known.entry(member.name.clone()).or_default();
         (peer.seen_at, peer.shutting_down) = (now, member.doc.shutting_down);
         peer.site.clone_from(&member.doc.site);
+        peer.runs_pgherd = member.doc.pgherd.is_some();
         if let Some(timeline) = member.doc.timeline {
             let known = peer.published_on.filter(|(on, _)| *on == timeline);
             peer.published_on = known.or(Some((timeline, now)));

@@ -3,6 +3,7 @@
 use crate::early::has_older_agent;
 use crate::poolers;
 use crate::slots::upstream_is_cloned;
+use crate::state::leader_lease::LeaderLease;
 use crate::state::view::{Seen, View};
 use crate::sync::duty;
 use alloc::collections::BTreeMap;
@@ -37,6 +38,12 @@ impl View {
                 || planted!(self, FailsafeReleaseAssumed))
         {
             self.failsafe.release();
+        }
+        // A promotion between two reads without a leader shows that this node has missed a term.
+        if self.cluster.get().is_some_and(|it| {
+            it.leader.is_none() && it.latest_timeline() < cluster.latest_timeline()
+        }) {
+            self.leader_lease = LeaderLease::unread();
         }
         self.leader_lease.cluster_read(&cluster, &self.me.name, now);
         self.members_read(&cluster, now);

@@ -172,11 +172,71 @@ fn evidence_that_the_primary_has_stopped_ends_the_wait() {
     assert!(standby.contacts_leader(Contact::Responded).awaits_fence());
     standby.after_ms(500).contacts_leader(Contact::Refused);
     assert!(standby.awaits_fence(), "the replication connection is open");
-    let mut standby = Standby::of(replica().with_server(|it| it.streaming = false));
-    standby.decide();
-    standby.lease_read(25);
-    assert!(standby.reads(lease_ends).awaits_fence());
-    assert!(!standby.contacts_leader(Contact::Refused).awaits_fence());
+}
+
+#[test]
+fn refused_connections_are_evidence_only_if_a_clean_stop_leaves_no_other() {
+    for (version, shutting_down, waits) in [
+        (Some("1"), false, true),
+        (Some("1"), true, false),
+        (None, false, false),
+    ] {
+        let case = replica()
+            .with_server(|it| it.streaming = false)
+            .with_member("b", |it| {
+                (it.pgherd, it.shutting_down) = (version.map(Into::into), shutting_down)
+            });
+        let mut standby = Standby::of(case);
+        standby.decide();
+        standby.lease_read(25);
+        assert!(standby.reads(lease_ends).awaits_fence());
+        assert_eq!(
+            standby.contacts_leader(Contact::Refused).awaits_fence(),
+            waits
+        );
+    }
+}
+
+#[test]
+fn a_promoting_leader_is_not_taken_for_a_standby() {
+    let mut standby = Standby::with_remaining(25);
+    standby.reads(|cluster| {
+        cluster.leader = None;
+        let doc = &mut leaders_key(cluster).doc;
+        (doc.role, doc.may_become_primary) = (Some(Role::Replica), true);
+    });
+    assert!(standby.awaits_fence());
+    assert!(
+        !standby
+            .reads(|it| leaders_key(it).doc.may_become_primary = false)
+            .awaits_fence()
+    );
+}
+
+#[test]
+fn after_a_start_only_the_last_primary_must_show_that_it_has_stopped() {
+    let waits = |primary: &str| {
+        let case = replica()
+            .with_server(|it| it.streaming = false)
+            .with_cluster(lease_ends);
+        Standby::of(
+            case.with_cluster(|it| it.status.published_by = Some((primary.into(), Timeline(1)))),
+        )
+        .awaits_fence()
+    };
+    assert_eq!(["a", "b", "c"].map(waits), [false, true, false]);
+}
+
+#[test]
+fn a_missed_term_is_awaited() {
+    let mut standby = Standby::with_remaining(1);
+    standby.after_ms(1400).reads(lease_ends);
+    standby.after_ms(5000).reads(|cluster| {
+        cluster.members.remove(&"c".into());
+        cluster.timeline_reserved = Some(Timeline(2));
+    });
+    assert!(standby.after_ms(29_999).observes().awaits_fence());
+    assert!(!standby.after_ms(1).observes().awaits_fence());
 }
 
 #[test]
@@ -191,7 +251,7 @@ fn the_handover_of_an_earlier_leader_is_no_evidence() {
 }
 
 #[test]
-fn without_a_recent_reading_the_replication_connection_decides() {
+fn a_replication_connection_reveals_a_primary_that_no_key_names() {
     let leaderless = || replica().with_cluster(lease_ends);
     assert!(Standby::of(leaderless()).awaits_fence());
     let disconnected = leaderless().with_server(|server| server.streaming = false);
@@ -233,7 +293,10 @@ fn a_restarted_standby_waits_for_a_primary_whose_member_key_has_outlived_the_loc
     let mut standby = Standby::of(restarted());
     assert!(standby.after_ms(29_999).observes().awaits_fence());
     assert!(!standby.after_ms(1).observes().awaits_fence());
-    let deposed = restarted().with_cluster(|it| it.timeline_reserved = Some(Timeline(2)));
+    let deposed = restarted().with_cluster(|it| {
+        it.timeline_reserved = Some(Timeline(2));
+        it.status.published_by = Some(("c".into(), Timeline(2)));
+    });
     assert!(!Standby::of(deposed).awaits_fence());
 }
 
