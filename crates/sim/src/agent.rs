@@ -486,7 +486,7 @@ impl World {
     /// Requests the leader lock, provided that the `sync` key has not changed since the election.
     fn acquire(&mut self, n: usize, sync: RevisionGuard) {
         self.note_election_position(n);
-        self.exempt_undetectable_revocation(n);
+
         let blind = self.setup.injected == Some(InjectedBug::BlindToSyncKey);
         let guard = if blind {
             RevisionGuard::Unguarded

@@ -665,11 +665,9 @@ impl World {
                 return self.change_config(|config| config.ttl_s = Some(ttl_s));
             }
             Fault::KeyRemoved => {
-                let Some(leader) = self.etcd.leader() else {
+                if self.etcd.leader().is_none() {
                     return false;
-                };
-                let until = self.now + self.ttl_longest();
-                self.nodes[leader].exempt(until, Exemption::LeaderKeyRemoved);
+                }
                 self.etcd.key_removed_at = Some(self.now);
                 self.etcd.drop_leader();
                 self.etcd_changed();
@@ -737,7 +735,6 @@ impl World {
         };
         let id = *id;
         self.nodes[n].revoked_lease_until = lease.expires;
-        self.nodes[n].revoked_after_connection = self.connections;
         self.etcd.revoke(id);
         self.etcd_changed();
         true

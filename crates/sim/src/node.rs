@@ -249,8 +249,6 @@ pub struct Node {
     pub recovery_lasts_until: u64,
     /// The original expiry of a lease that etcd revoked early.
     pub revoked_lease_until: u64,
-    /// The number of the last replication connection that existed before that revocation.
-    pub revoked_after_connection: u32,
     /// A snapshot of its disk that is going to be restored.
     pub snapshot: Option<DiskSnapshot>,
     /// Its data directory as it was before a restore, until the node has every guaranteed commit
@@ -349,7 +347,6 @@ impl Node {
             start_hangs_until: 0,
             recovery_lasts_until: 0,
             revoked_lease_until: 0,
-            revoked_after_connection: 0,
             snapshot: None,
             lost_by_restore: None,
             upgrade: UpgradeFiles::default(),

@@ -11,12 +11,10 @@ use crate::world::World;
 /// had no leader for longer than L4 allows.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Exemption {
-    /// S1, S2: an operator has deleted the leader key or restored etcd.
+    /// S1, S2: an operator has restored etcd. S2 only: an operator has just deleted the leader key.
     LeaderKeyRemoved,
     /// S1: a primary runs without the leader lock in maintenance mode, or shortly afterwards.
     MaintenanceMode,
-    /// S1: the next leader could not distinguish a revocation from an expiry.
-    UndetectableRevocation,
     /// S2: etcd has just revoked the lease.
     LeaseJustRevoked,
     /// S2: all members have given a failsafe acknowledgement.
@@ -118,7 +116,6 @@ impl Exemption {
         match self {
             Self::LeaderKeyRemoved => [9, 4, 0, 0, 5],
             Self::MaintenanceMode => [20, 11, 14, 0, 11],
-            Self::UndetectableRevocation => [5, 0, 0, 0, 0],
             Self::LeaseJustRevoked => [1, 0, 0, 0, 0],
             Self::FailsafePrimary => [3, 0, 0, 0, 1],
             Self::LateCommand => [0, 0, 0, 0, 0],

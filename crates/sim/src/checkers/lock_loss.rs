@@ -110,30 +110,6 @@ impl LockEvidence {
 }
 
 impl World {
-    /// Node `n` requests the leader lock. Without a recent reading of the lease and without a
-    /// replication connection it cannot tell a revocation from an expiry, so S1 does not count the
-    /// former primary until its fence deadline.
-    pub fn exempt_undetectable_revocation(&mut self, n: usize) {
-        let node = &self.nodes[n];
-        if self.evidence(n).lock.shows_early_loss() {
-            return;
-        }
-        let receiver = node.pg.receiver;
-        for (m, former) in self.nodes.iter_mut().enumerate() {
-            let stayed_connected = receiver.is_some_and(|it| {
-                it.upstream == m && it.connection <= former.revoked_after_connection
-            });
-            let shows_primary = stayed_connected && !former.pg.in_recovery;
-            if m != n && !shows_primary && former.revoked_lease_until > self.now {
-                former.exempt(
-                    former.revoked_lease_until,
-                    Exemption::UndetectableRevocation,
-                );
-                self.trace.count("happened:undetectable revocation");
-            }
-        }
-    }
-
     /// Must node `n` wait for the fence deadline of the last lock holder? Not if it can verify that
     /// the holder has stopped. After an ordinary expiry it must wait only if it could not observe
     /// the expiry and still has a replication connection.
