@@ -57,7 +57,7 @@ pub enum Exemption {
     PromotionBackoff,
     /// L4: the holder of a lock that disappeared early may still accept writes.
     AwaitedFence,
-    /// L4: the member could not observe the expiry, and still has a replication connection.
+    /// L4: the member could not observe the expiry, and another one cannot publish its state.
     MissedExpiry,
     /// L4: on ZooKeeper, the member saw the last heartbeat late, so the expiry seems premature.
     LateHeartbeat,

@@ -1,11 +1,9 @@
 //! What members can know when the leader lock disappears without expiring.
 
 use crate::checkers::exemptions::Exemption;
-use crate::network::End;
-use crate::node::PeerAccess;
 use crate::store::Store;
 use crate::world::World;
-use pgherd_types::{Cluster, Instant, MemberName, Role, ServerPhase};
+use pgherd_types::{Cluster, Instant, MemberName, Role, ServerPhase, Timeline};
 use std::time::Duration;
 
 /// A reading of a lease proves nothing about its last moments, because clocks drift.
@@ -36,6 +34,8 @@ pub struct LockEvidence {
     stop_was_published: bool,
     /// The agent did not see the lock expire, and a member key showed the last primary afterwards.
     primary_key_remained: bool,
+    /// The latest timeline, if the last read showed no leader.
+    leaderless_on: Option<Option<Timeline>>,
 }
 
 impl LockEvidence {
@@ -52,6 +52,11 @@ impl LockEvidence {
         me: &MemberName,
         now: Instant,
     ) {
+        let latest = cluster.latest_timeline();
+        let has_missed_term = self.leaderless_on.is_some_and(|it| it < latest);
+        if has_missed_term {
+            *self = Self::default();
+        }
         if let Some(key) = cluster.leader.as_ref().filter(|key| key.lease.is_some()) {
             let holder = Some(&key.name).filter(|name| *name != me);
             if self.vanished_at.is_some() || self.holder.as_ref() != holder {
@@ -60,7 +65,8 @@ impl LockEvidence {
                     ..Self::default()
                 };
             }
-        } else if is_first || self.holder.is_some() || self.vanished_at.is_some() {
+        } else if is_first || has_missed_term || self.holder.is_some() || self.vanished_at.is_some()
+        {
             let is_new = self.vanished_at.is_none();
             self.vanished_at.get_or_insert(now);
             let primary = cluster.other_members(me).find(|it| {
@@ -76,6 +82,7 @@ impl LockEvidence {
             }
             self.stop_was_published |= self.shows_stop(cluster);
         }
+        self.leaderless_on = cluster.leader.is_none().then_some(latest);
     }
 
     fn shows_stop(&self, cluster: &Cluster) -> bool {
@@ -88,10 +95,12 @@ impl LockEvidence {
         ];
         let member = self.holder.as_ref().and_then(|it| cluster.members.get(it));
         was_handed_over
-            || member.is_some_and(|it| {
-                it.doc.role == Some(Role::Replica)
-                    || down.iter().any(|phase| it.doc.state == phase.as_str())
-            })
+            || member
+                .filter(|it| !it.doc.may_become_primary)
+                .is_some_and(|it| {
+                    it.doc.role == Some(Role::Replica)
+                        || down.iter().any(|phase| it.doc.state == phase.as_str())
+                })
     }
 
     /// The lock disappeared before its lease could expire.
@@ -112,15 +121,21 @@ impl LockEvidence {
 impl World {
     /// Must node `n` wait for the fence deadline of the last lock holder? Not if it can verify that
     /// the holder has stopped. After an ordinary expiry it must wait only if it could not observe
-    /// the expiry and still has a replication connection.
+    /// the expiry and another member cannot publish its state.
     pub(super) fn fence_exemption(&self, n: usize) -> Option<Exemption> {
         let evidence = self.evidence(n);
         let lock = &evidence.lock;
-        if lock.stop_was_published || lock.vanished_at? + evidence.longest_ttl <= self.local(n) {
+        if lock.vanished_at? + evidence.longest_ttl <= self.local(n) {
             return None;
         }
-        if lock.missed_expiry() && self.nodes[n].pg.receiver.is_some() {
+        let is_unknown = |m: usize| m != n && !self.publishes_its_state(m);
+        if (lock.lasts_until.is_none() || lock.missed_expiry())
+            && (0..self.nodes.len()).any(is_unknown)
+        {
             return Some(Exemption::MissedExpiry);
+        }
+        if lock.stop_was_published {
+            return None;
         }
         let Some(loss) = self.checks.early_lock_loss else {
             return match self.setup.store {
@@ -138,27 +153,21 @@ impl World {
             // To node `n` this is an ordinary expiry.
             return None;
         }
-        let has_stopped = |holder: usize| self.is_verifiably_stopped(holder, n);
+        let has_stopped = |holder: usize| self.publishes_its_state(holder);
         (!loss.holder.is_some_and(has_stopped)).then_some(Exemption::AwaitedFence)
     }
 
-    fn is_verifiably_stopped(&self, holder: usize, n: usize) -> bool {
-        let node = &self.nodes[holder];
-        let operation = node.agent.as_ref().and_then(|agent| agent.op.as_ref());
-        let publishes = node.paused_until <= self.now
-            && operation.is_none_or(|operation| operation.begun)
+    fn publishes_its_state(&self, n: usize) -> bool {
+        let node = &self.nodes[n];
+        let is_active = node
+            .agent
+            .as_ref()
+            .is_some_and(|it| it.op.as_ref().is_none_or(|operation| operation.begun));
+        node.up
+            && is_active
+            && node.paused_until <= self.now
             && node.pg.stalled_until <= self.now
             && node.operator_slow == 0
-            && self.is_well_connected(holder);
-        let refuses = !node.pg.alive()
-            && node.peer_access == PeerAccess::Normal
-            && self.net.both(End::Node(holder), End::Node(n))
-            && self.is_well_connected(holder);
-        node.up
-            && if node.agent.is_some() {
-                publishes
-            } else {
-                refuses
-            }
+            && self.is_well_connected(n)
     }
 }
