@@ -8,6 +8,7 @@
 //! interruption probes the others first, and releases the lock in that case.
 
 use crate::election::ranking::Rank;
+use crate::lineage::timelines::{follows_source, left_to_source};
 use crate::state::dcs_rollback::{self, Rollback};
 use crate::{Reason, View};
 use alloc::collections::BTreeSet;
@@ -97,7 +98,16 @@ pub(crate) fn unrecorded_timeline(view: &View, cluster: &Cluster, now: Instant) 
     if view.settings.standby_cluster.is_some() || view.system_id_changed(cluster) {
         return None;
     }
-    let latest = view.history.highest_timeline().unwrap_or(Timeline(1));
+    let mine = view
+        .serving()
+        .and_then(|it| it.timeline)
+        .filter(|_| follows_source(view));
+    let skipped = mine.map(|it| left_to_source(view, it));
+    let latest = view
+        .history
+        .highest_timeline()
+        .max(skipped)
+        .unwrap_or(Timeline(1));
     let mut timelines = view.peers.unpublished_timelines(now.minus(REPORT_TIME));
     let (peer, timeline) = timelines.find(|(_, timeline)| *timeline > latest)?;
     let peer = peer.clone();

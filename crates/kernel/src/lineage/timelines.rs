@@ -24,6 +24,9 @@ use pgherd_types::{
 /// More promotions than a survivor is likely to have missed. PostgreSQL may run `restore_command`
 /// once for each.
 const SKIPPED_TIMELINES: u32 = 32;
+/// More failovers than a standby cluster is likely to have missed in its source. Older releases take
+/// a gap of `SKIPPED_TIMELINES` for a recovery of the store.
+const UNSEEN_SOURCE_TIMELINES: u32 = 16;
 
 /// The ID for the promotion of this node, which is on the timeline `mine`. If a lost database
 /// returned on the same timeline, its divergence would go unnoticed.
@@ -32,8 +35,16 @@ pub(crate) fn unused_timeline(view: &View, cluster: &Cluster, mine: Timeline) ->
     let recovery = cluster.status.recovery.as_deref().filter(accepts_loss);
     let skipped = recovery.map_or(0, |it| skipped(&view.me.name, it));
     let seen = view.history.highest_timeline().max(of_source(view));
-    let highest = seen.unwrap_or(mine).max(mine);
+    let highest = seen.unwrap_or(mine).max(left_to_source(view, mine));
     Timeline(highest.0.saturating_add(skipped)).next()
+}
+
+/// The highest ID that the source of a standby cluster may have used without this node's knowledge.
+pub(crate) fn left_to_source(view: &View, mine: Timeline) -> Timeline {
+    match follows_source(view) {
+        true => Timeline(mine.0.saturating_add(UNSEEN_SOURCE_TIMELINES)),
+        false => mine,
+    }
 }
 
 /// The source of a standby cluster reserves no IDs in this DCS, so only the members know them.
