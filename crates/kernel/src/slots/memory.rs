@@ -7,7 +7,7 @@ use alloc::string::String;
 use core::time::Duration;
 use pgherd_types::{
     Error, Instant, Lsn, MemberName, OperationEnd, PostgresState, RunningServer, SeenSlot, Server,
-    SlotFault, SlotReport, SlotSettings, SlotTarget, StatusKey, Timeline,
+    Settings, SlotFault, SlotReport, SlotTarget, StatusKey, Timeline,
 };
 
 /// The delay after the first failure; it doubles with each further failure.
@@ -270,20 +270,20 @@ impl SlotMemory {
     pub(crate) fn observed(
         &mut self,
         running: Option<&RunningServer>,
-        settings: &SlotSettings,
+        settings: &Settings,
         at: Instant,
     ) -> bool {
         let Some(running) = running else { return false };
         self.streamed.observed(running, at);
         self.activity.observed(running, at);
-        self.check_wal_retention(running, settings.wal_warning);
+        self.check_wal_retention(running, settings.slots.wal_warning);
         let was_restarted = self
             .readiness
             .set_start_time(&running.postmaster_start_time);
         if was_restarted {
             self.reset_backoff(at);
         }
-        self.readiness.observed(&running.slots);
+        self.readiness.observed(running, settings.ttl, at);
         self.note_served(running);
         self.failing.retain(|name, _| {
             running.slots.iter().any(|slot| slot.name == *name) || !running.in_recovery

@@ -3,7 +3,10 @@
 use alloc::borrow::ToOwned;
 use alloc::collections::BTreeSet;
 use alloc::string::String;
-use pgherd_types::{Error, Instant, LeaderSlots, MemberName, SeenSlot, Timeline, Xid, err};
+use core::time::Duration;
+use pgherd_types::{
+    Error, Instant, LeaderSlots, Lsn, MemberName, RunningServer, SeenSlot, Timeline, Xid, err,
+};
 
 /// Valid for one promotion of one leader, and one run of the local postmaster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -12,6 +15,9 @@ pub struct Readiness {
     /// The timeline on which that leader was last known to be the primary.
     timeline: Option<Timeline>,
     server: String,
+    /// When this standby was last seen streaming.
+    streamed_at: Option<Instant>,
+    position: Option<Lsn>,
     /// H in the safety argument in `ready`.
     kept_since: Option<Xid>,
     safe: BTreeSet<String>,
@@ -53,10 +59,25 @@ impl Readiness {
         }
     }
 
-    /// A slot that is missing or lost must be verified again.
-    pub(crate) fn observed(&mut self, ours: &[SeenSlot]) {
-        self.safe
-            .retain(|name| ours.iter().any(|slot| slot.name == *name && !slot.lost));
+    /// A slot that is missing or lost must be verified again. So must all if WAL arrives after a gap,
+    /// in which the primary may have dropped the physical slot. Without new WAL they stay safe.
+    pub(crate) fn observed(&mut self, running: &RunningServer, gap_max: Duration, at: Instant) {
+        let has_advanced =
+            core::mem::replace(&mut self.position, running.position()) < self.position;
+        if (running.streaming || has_advanced)
+            && self.streamed_at.is_some_and(|it| at > it + gap_max)
+        {
+            self.forget();
+        }
+        if running.streaming {
+            self.streamed_at = Some(at);
+        }
+        self.safe.retain(|name| {
+            running
+                .slots
+                .iter()
+                .any(|slot| slot.name == *name && !slot.lost)
+        });
     }
 
     /// Records the postmaster's start time. Returns true if it has changed.
@@ -104,7 +125,9 @@ impl Readiness {
             Some(Some(_)) => None,
         };
         let Some(Some(kept)) = response.through else {
-            self.kept_since = None; // The primary no longer retains catalog rows for this standby.
+            // The primary no longer retains catalog rows for this standby.
+            self.kept_since = None;
+            self.safe.clear();
             return;
         };
         self.kept_since = self.kept_since.or(response.oldest_logical);

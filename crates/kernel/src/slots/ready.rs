@@ -35,6 +35,9 @@ use pgherd_types::{
 /// is longer.
 const SLOT_SAFETY_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The interval for safe copies, which a change of `hot_standby_feedback` can make unsafe.
+const SAFE_SLOT_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
 /// The query to send to the leader now, if any.
 pub(super) fn comparison(
     view: &View,
@@ -54,8 +57,12 @@ pub(super) fn comparison(
     let leader = cluster
         .leader_member()
         .filter(|leader| leader.name != view.me.name)?;
+    let is_outdated = running.streaming
+        && readiness
+            .requested_at
+            .is_none_or(|at| now >= at + SAFE_SLOT_CHECK_INTERVAL);
     let open = |(name, decoding): &(&String, &Decoding)| {
-        !readiness.is_safe(name)
+        (is_outdated || !readiness.is_safe(name))
             && !wants.is_native(name, major_version(running))
             && running
                 .slots

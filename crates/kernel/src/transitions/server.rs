@@ -53,9 +53,7 @@ impl View {
         if let Some(running) = state.running() {
             self.record_unresponsive_standbys(running, at);
         }
-        let is_another_server = self
-            .slots
-            .observed(state.running(), &self.settings.slots, at);
+        let is_another_server = self.slots.observed(state.running(), &self.settings, at);
         if let Some(cluster) = self.cluster.get() {
             self.slots
                 .copies

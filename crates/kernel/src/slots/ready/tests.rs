@@ -418,3 +418,21 @@ fn a_copy_with_an_old_horizon_is_advanced_although_its_consumer_is_idle() {
         );
     }
 }
+
+#[test]
+fn a_safe_copy_is_verified_periodically_and_after_a_gap_in_streaming() {
+    let (mut view, _) = case(replica(), vec![slot(5)]).build();
+    leader_reports(&mut view, at(0), Some(Some(5)), 5);
+    for through in [None, Some(None)] {
+        let mut unprotected = view.clone();
+        leader_reports(&mut unprotected, at(60), through, 5);
+        assert!(cause(&unprotected, at(60)).is_some());
+    }
+    let mut frozen = view.clone();
+    observed(&mut frozen, at(31), |_| {});
+    assert!(cause(&frozen, at(31)).is_some());
+    observed(&mut view, at(40), |it| it.streaming = false);
+    assert_eq!(cause(&view, at(40)), None, "no WAL has arrived");
+    observed(&mut view, at(41), |it| it.received = Lsn(5000));
+    assert!(cause(&view, at(41)).is_some());
+}
