@@ -1,6 +1,6 @@
 //! An election can require WAL that only an ineligible member has: for a quorum, or after a rollback
 //! of the DCS. The best candidate then streams it from that member, and wins afterwards. It also catches
-//! up from a member whose host has more defects.
+//! up from a member whose host has more defects, or that has asynchronous commits which would be lost.
 
 use crate::eligibility::facts::Facts;
 use crate::steps::set_upstream;

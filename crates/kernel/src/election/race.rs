@@ -274,9 +274,9 @@ impl Election<'_> {
         )
     }
 
-    /// No member has more WAL, but an equally advanced one may take precedence. It could fail just
-    /// after responding, so it is probed again, and this node defers only until the election
-    /// backoff ends.
+    /// No candidate has more WAL, but an ineligible member may, and an equally advanced one may take
+    /// precedence. Either could fail just after responding, so it is probed again, and each wait has
+    /// a limit.
     fn acquire_or_defer(&self, reports: &[PeerReport]) -> Verdict {
         let waits_until = self.lost_at + hosts::CATCH_UP_TIMEOUT;
         if self.now < waits_until
@@ -287,6 +287,13 @@ impl Election<'_> {
             return self
                 .retry(Reason::DeferringToPeer { to })
                 .again_by(waits_until);
+        }
+        if self.now < waits_until
+            && self.ballot.is_none()
+            && self.view.settings.standby_cluster.is_none()
+            && let Some(verdict) = self.catch_up()
+        {
+            return verdict.again_by(waits_until);
         }
         let is_endless = planted!(self.view, EndlessElectionBackoff);
         let backoff_ends_at = self.lost_at
@@ -1114,5 +1121,23 @@ mod tests {
             "Acquire",
             "Acquiring",
         );
+    }
+
+    #[test]
+    fn a_candidate_fetches_the_wal_of_a_nofailover_member_for_a_limited_time() {
+        let ahead = PeerResponse::Status(PeerStatus {
+            priority: 0,
+            ..said(2000)
+        });
+        let election = || {
+            replica()
+                .unlocked()
+                .peers(vec![("b", silent()), ("c", ahead.clone())])
+        };
+        check(election(), "Start Follow", "CatchingUp");
+        let (mut view, now) = election().build();
+        view.history
+            .election_begins(now.mono.minus(hosts::CATCH_UP_TIMEOUT));
+        assert_eq!(crate::decide(&view, now).reason, Reason::Acquiring);
     }
 }
