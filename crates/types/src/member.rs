@@ -161,6 +161,8 @@ pub struct MemberDoc {
     /// pgherd extension: the member has given a failsafe acknowledgement, or may have before it
     /// started, and does not take over until that has expired.
     pub failsafe_hold: bool,
+    /// pgherd extension: the data directory belongs to another cluster.
+    pub has_foreign_data: bool,
     /// pgherd extension: the member has the leader lock, although it shows no running primary.
     pub may_become_primary: bool,
     /// pgherd extension: the leader should choose another synchronous standby, if there is one.

@@ -83,6 +83,7 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         supports_challenges: true,
         heartbeat: None,
         failsafe_hold: false,
+        has_foreign_data: matches!(verdict.reason, crate::Reason::ForeignData { .. }),
         may_become_primary: may_become_primary(view, now),
         yields_sync: view.slots.copies.yields_since.is_some(),
         failsafe_ack: None,

@@ -12,7 +12,7 @@ use pgherd_types::{
 pub(crate) fn can_cascade(source: &Member) -> bool {
     let doc = &source.doc;
     let stays_stopped = doc.state == ServerPhase::Stopped.as_str() && doc.trouble.is_some();
-    doc.role == Some(Role::Replica) && !stays_stopped
+    doc.role == Some(Role::Replica) && !stays_stopped && !doc.has_foreign_data
 }
 
 /// The members between this one and the leader, nearest first; `None` if the chain is broken by
@@ -245,5 +245,13 @@ mod tests {
             None
         );
         assert_eq!(feedback(&view), Some(false));
+    }
+
+    #[test]
+    fn a_standby_with_foreign_data_is_no_upstream() {
+        for is_foreign in [false, true] {
+            let case = replica().with_member("c", |it| it.has_foreign_data = is_foreign);
+            assert_eq!(can_cascade(&case.cluster.members[&"c".into()]), !is_foreign);
+        }
     }
 }
