@@ -64,7 +64,11 @@ pub(crate) fn of_stopped(view: &View, published: &StatusKey, control: &ControlDa
         optime: control.checkpoint_lsn,
         ended_on: None,
         published_by,
-        padding: view.server.wal_padding(),
+        // A leader that was not promoted has written no WAL.
+        padding: match control.standby_signal {
+            true => published.padding,
+            false => view.server.wal_padding(),
+        },
         ..published.clone()
     }
 }
@@ -95,4 +99,28 @@ fn extended(
     timelines.dedup();
     timelines.drain(..timelines.len().saturating_sub(TIMELINES_MAX));
     timelines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::*;
+    use pgherd_types::{Lsn, WalPadding};
+
+    #[test]
+    fn a_leader_that_was_not_promoted_keeps_the_published_padding() {
+        let padding = Some(WalPadding {
+            start: Lsn(100),
+            end: Lsn(900),
+        });
+        let (view, _) = replica().stopped().build();
+        let published = StatusKey {
+            padding,
+            ..StatusKey::default()
+        };
+        assert_eq!(
+            of_release(&view, &published, view.control().unwrap()).padding,
+            padding
+        );
+    }
 }
