@@ -222,10 +222,71 @@ pub(crate) fn keep_changed_credentials(server: &Postgres) -> Outcome<()> {
     Ok(())
 }
 
+fn saved_links(server: &Postgres) -> Outcome<Vec<PathBuf>> {
+    let saved = Tree::read(&saved_dir(server), |it| {
+        Entry::of(it.as_os_str()) == Entry::Other
+    })?;
+    let links = saved
+        .files
+        .into_iter()
+        .filter(|(_, kind)| kind.is_symlink());
+    Ok(links.map(|(path, _)| path).collect())
+}
+
+/// `pg_rewind` sees a link on its source as a file or a directory, and fails if the local entry is
+/// a link. Each saved link is therefore replaced by a copy of what the connection may need.
+pub(crate) fn save_for_rewind(server: &Postgres) -> Outcome<()> {
+    keep_changed_credentials(server)?;
+    restore_after_rewind(server)?;
+    save(server)?;
+    let dir = server.real_data_dir();
+    for link in saved_links(server)?.iter().map(|it| dir.join(it)) {
+        let target = fs::canonicalize(&link).unwrap_or_default();
+        let mut copies = Vec::from_iter(
+            files::readable_entries(&target).map(|it| (it.path(), link.join(it.file_name()))),
+        );
+        files::remove(&link)?;
+        if target.is_dir() {
+            make_parents(&link.join("x"), server.options.run_as)?;
+        }
+        copies.push((target, link));
+        for (from, to) in copies {
+            let is_needed = is_credential(&from)
+                || to.extension().is_some_and(|it| it == "conf" || it == "crl");
+            if is_needed && let Ok(from) = fs::canonicalize(from) {
+                copy_file(server, &from, &to)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Like `restore`. A directory in the place of a saved link contains only copies.
+pub(crate) fn restore_after_rewind(server: &Postgres) -> Outcome<()> {
+    let dir = server.real_data_dir();
+    for link in saved_links(server)?
+        .iter()
+        .filter(|it| !is_behind_link(&dir, it))
+    {
+        let place = dir.join(link);
+        if place.is_dir() && !place.is_symlink() {
+            remove_plainly(&place)?;
+        }
+        make_parents(&place, server.options.run_as)?;
+        move_file(server, &saved_dir(server).join(link), &place)?;
+    }
+    restore(server)
+}
+
 /// Returns the saved files, if any, to the data directory.
 pub fn restore(server: &Postgres) -> Outcome<()> {
-    let saved = saved_dir(server);
-    let kept = merge(server, &saved, &server.real_data_dir())?;
+    let (dir, saved) = (server.real_data_dir(), saved_dir(server));
+    for link in saved_links(server)? {
+        if dir.join(&link).is_file() && !is_behind_link(&dir, &link) {
+            move_file(server, &saved.join(&link), &dir.join(&link))?;
+        }
+    }
+    let kept = merge(server, &saved, &dir)?;
     if !kept.is_empty() {
         let to = free_name(&saved, "old");
         fs::rename(&saved, &to).tried(|| format!("rename {}", saved.display()))?;

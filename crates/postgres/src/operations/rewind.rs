@@ -44,7 +44,7 @@ pub fn rewind(server: &Postgres, from: &Upstream, control: &OperationControl) ->
             ));
         }
     };
-    let restored = rewound.and_then(|()| own_files::restore(server));
+    let restored = rewound.and_then(|()| own_files::restore_after_rewind(server));
     let restored = restored.and(restore_command::request_archive(server, false));
     match restored.and_then(|()| become_standby(server, from)) {
         Ok(()) => {
@@ -101,7 +101,9 @@ fn needs_reinitialization(server: &Postgres, cause: &str) -> OperationError {
 /// unchanged.
 fn unfinished(server: &Postgres, error: OperationError) -> OperationError {
     match (rewind_marker::settle(server), error) {
-        (Ok(true), error) => own_files::restore(server).err().unwrap_or(error),
+        (Ok(true), error) => own_files::restore_after_rewind(server)
+            .err()
+            .unwrap_or(error),
         (settled, OperationError::Failed(cause)) => {
             let details = settled.err().map(|e| format!(" ({e})")).unwrap_or_default();
             OperationError::Failed(cause.reword(|cause| {
@@ -145,6 +147,7 @@ fn rewind_intact(
         let _ = std::fs::remove_dir(target.join("lost+found"));
     }
     let program = PgRewind::new(server, source)?;
+    own_files::save_for_rewind(server)?;
     let Plan::Rewind {
         checkpoint,
         divergence,
@@ -162,7 +165,7 @@ fn rewind_intact(
         saved_wal::save(server, checkpoint, segment_bytes(server)?, control)?;
     }
     own_files::require_unshared_tablespaces(server)?;
-    own_files::save(server)?;
+
     // The preceding steps took a while, and the leader may have changed.
     let source_state = source.prepare(system_id(server)?, control)?;
     rewind_marker::note_files(server, source_state.timeline())?;
@@ -209,15 +212,16 @@ fn resume_damaged(
     saved_wal::restore(server, control)?;
     config_files::write(server, Recovery::Keep)?;
     let program = PgRewind::new(server, source)?;
+    // An operator may have added or replaced files since the interruption.
+    own_files::save_for_rewind(server)?;
     match program.plan(control)? {
         Plan::Nothing => Err(needs_reinitialization(
             server,
             "pg_rewind reports that no rewind is required for the partially rewound",
         )),
         Plan::Rewind { .. } => {
-            // An operator may have added or replaced files since the interruption.
             own_files::require_unshared_tablespaces(server)?;
-            own_files::save(server)?;
+
             program.run(control)
         }
     }

@@ -479,3 +479,27 @@ async fn an_unreadable_lost_and_found_on_the_wal_volume_does_not_prevent_a_rewin
     scene.rewind().unwrap();
     scene.is_a_standby_of_the_leader().await;
 }
+
+#[tokio::test]
+async fn links_that_both_members_have_survive_a_rewind() {
+    let scene = Scene::new(End::InOrder, |_| {}).await;
+    let outside = scene.dir.path().join("outside");
+    fs::create_dir(&outside).unwrap();
+    let (key, text) = (outside.join("key"), "-----BEGIN PRIVATE KEY-----");
+    fs::write(&key, text).unwrap();
+    let links = [("server.key", &key), ("keys", &outside)];
+    for (name, target) in links {
+        for link in [
+            scene.data(name),
+            scene.leader.server.options().data_dir.join(name),
+        ] {
+            std::os::unix::fs::symlink(target, link).unwrap();
+        }
+    }
+    scene.rewind().unwrap();
+    for (name, target) in links {
+        assert_eq!(fs::read_link(scene.data(name)).unwrap(), *target);
+    }
+    assert_eq!(fs::read_to_string(key).unwrap(), text);
+    scene.is_a_standby_of_the_leader().await;
+}
