@@ -122,14 +122,14 @@ def assert_reinit_fails(cluster: UpgradeCluster, standby: UpgradeNode, *other_fi
     assert result.returncode != 0, result.stdout
 
 
-def test_reinit_refuses_a_volume_on_pg_wal(pair: UpgradeCluster) -> None:
-    primary = pair.leader()
-    (standby,) = pair.others(primary)
+def test_reinit_keeps_a_volume_on_pg_wal_in_place(pair: UpgradeCluster) -> None:
+    (standby,) = pair.others(pair.leader())
     with volume_on_pg_wal(pair, standby) as wal:
-        segment = wal / primary.scalar("SELECT pg_walfile_name(pg_current_wal_lsn())")
-        assert_reinit_fails(pair, standby, segment, write_file(wal / "volume-label", "WAL"))
-        assert wal.is_mount()
-        assert "mount point" in standby.log()
+        label, stale = write_file(wal / "volume-label", "WAL"), write_file(wal / "000000090000000900000009", "")
+        pair.run("reinit", pair.scope, standby.name, "--force", "--wait")
+        pair.wait_for_replay()
+        assert wal.is_mount() and label.exists() and not stale.exists()
+        assert not [*standby.home.glob("data.old*"), *standby.home.glob("data.clone*"), *wal.glob(".pgherd*")]
 
 
 def test_reinit_refuses_a_foreign_clone_directory(pair: UpgradeCluster) -> None:

@@ -67,6 +67,7 @@ fn plan(places: &Places) -> Outcome<Swap> {
             place: wal.clone(),
             fresh: places.new_wal(),
             replaced: free_name_inside(wal, true, "old"),
+            has_wal_volume: false,
         });
         swap.links.push(("pg_wal".into(), wal.clone()));
     }
@@ -74,6 +75,7 @@ fn plan(places: &Places) -> Outcome<Swap> {
         place: places.old.clone(),
         fresh: Some(places.new.clone()),
         replaced: free_name(&places.old, "old"),
+        has_wal_volume: false,
     });
     Ok(swap)
 }

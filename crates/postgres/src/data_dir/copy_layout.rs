@@ -79,7 +79,7 @@ pub(crate) async fn plan(server: &Postgres, from: &Upstream) -> Outcome<CopyLayo
 }
 
 impl CopyLayout {
-    /// Chooses the WAL directory: the one in the user's option, or else the current one.
+    /// Chooses the WAL directory: a volume on `pg_wal`, the user's option, or the current one.
     fn place_wal(&mut self, server: &Postgres) -> Outcome<()> {
         let users_option = self
             .options
@@ -93,14 +93,16 @@ impl CopyLayout {
             .iter()
             .find(|external| external.is_wal())
             .map(|external| external.target.clone());
-        let Some(target) = configured.or(present) else {
+        let volume = super::mounts::wal_volume(server)?;
+        let Some(target) = volume.clone().or(configured).or(present) else {
             return Ok(());
         };
         if !target.is_absolute() {
             return Ok(());
         }
         make_directory(server, &target)?;
-        let is_present_directory = self.old.iter().any(|old| old.place == target);
+        let is_present_directory =
+            volume.is_some() || self.old.iter().any(|old| old.place == target);
         if !is_present_directory {
             refuse_foreign_files(&target, is_wal)?;
         }
@@ -200,6 +202,14 @@ impl CopyLayout {
     /// The swap of the data directory and its external parts.
     pub fn swap(&self, place: &Path, staging: &Path) -> Outcome<Swap> {
         let mut swap = Swap::default();
+        let has_wal_volume = self
+            .parts
+            .iter()
+            .any(|it| it.target == place.join("pg_wal"));
+        if has_wal_volume {
+            // The mount point takes the place of this link.
+            files::remove(&staging.join("pg_wal"))?;
+        }
         for part in &self.parts {
             let fresh = part.temporary();
             let replaced = free_name_inside(&part.target, part.is_wal, "old");
@@ -208,6 +218,7 @@ impl CopyLayout {
                     place: part.target.clone(),
                     fresh: Some(fresh.clone()),
                     replaced,
+                    has_wal_volume: false,
                 });
             } else {
                 for name in names(&fresh)? {
@@ -216,6 +227,7 @@ impl CopyLayout {
                         place,
                         fresh: Some(fresh.join(&name)),
                         replaced: replaced.clone(),
+                        has_wal_volume: false,
                     });
                 }
             }
@@ -236,6 +248,7 @@ impl CopyLayout {
             place: place.to_owned(),
             fresh,
             replaced: free_name(place, "old"),
+            has_wal_volume,
         });
         Ok(swap)
     }
@@ -262,6 +275,7 @@ pub(crate) fn removal(server: &Postgres, dir: &Path) -> Outcome<Swap> {
         place: dir.to_owned(),
         fresh: None,
         replaced: free_name(dir, "old"),
+        has_wal_volume: false,
     });
     Ok(Swap {
         parts,
@@ -275,6 +289,7 @@ pub fn removal_of(old: &External) -> Part {
         place: old.place.clone(),
         fresh: None,
         replaced: free_name_inside(&old.target, old.is_wal(), "old"),
+        has_wal_volume: false,
     }
 }
 

@@ -69,6 +69,8 @@ pub(crate) async fn ensure(server: &Postgres, from: &Upstream) -> Outcome<()> {
             parent.display()
         );
     }
+    super::mounts::require_none(server)
+        .map_err(|e| e.with_context("there is no space for a second data directory"))?;
     require_replication_connection(server, from).await?;
     log::warn!(
         "only {free} bytes are free in {}, and a base backup needs about {needed}; removing the \

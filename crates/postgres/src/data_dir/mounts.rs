@@ -23,6 +23,15 @@ pub fn require_none(server: &Postgres) -> Outcome<()> {
     )
 }
 
+/// Like `require_none`, but permits and returns a volume on `pg_wal`.
+pub(crate) fn wal_volume(server: &Postgres) -> Outcome<Option<PathBuf>> {
+    let (wal, mounts) = (server.real_data_dir().join("pg_wal"), find(server)?);
+    match mounts.iter().all(|it| *it == wal) {
+        true => Ok(mounts.into_iter().next()),
+        false => require_none(server).map(|()| None),
+    }
+}
+
 fn find(server: &Postgres) -> Outcome<Vec<PathBuf>> {
     let dir = server.real_data_dir();
     let mut mounts = mounts_within(&dir);

@@ -70,7 +70,7 @@ pub(crate) fn partial_name(dir: &Path) -> PathBuf {
 
 /// Moves the content of a directory into a new directory, which gets its final name when it is
 /// complete.
-fn move_out(dir: &Path, to: &Path, selects: Selection<'_>) -> Outcome<()> {
+pub(super) fn move_out(dir: &Path, to: &Path, selects: Selection<'_>) -> Outcome<()> {
     let part = partial_name(to);
     let move_all = || {
         match DirBuilder::new().mode(0o700).create(&part) {
@@ -86,7 +86,7 @@ fn move_out(dir: &Path, to: &Path, selects: Selection<'_>) -> Outcome<()> {
 
 /// Moves the content of a directory into another one. If it is a data directory, the other one
 /// gets its permissions.
-fn move_in(from: &Path, dir: &Path) -> Outcome<()> {
+pub(super) fn move_in(from: &Path, dir: &Path) -> Outcome<()> {
     let move_all = || {
         if !is_for_wal(from) {
             fs::set_permissions(dir, fs::metadata(from)?.permissions())?;

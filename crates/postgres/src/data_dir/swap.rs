@@ -2,15 +2,16 @@
 //! and tablespaces. The steps are recorded before the first one runs. If pgherd or the machine
 //! crashes, pgherd completes them at its next start.
 
-use crate::data_dir::moving::{move_to_new, relink};
+use crate::data_dir::moving::{move_in, move_out, move_to_new, relink};
 use crate::data_dir::{own_files, rewind_marker};
 use crate::process::error::{Outcome, Tried};
+use crate::server::control_data::is_data;
 use crate::server::{Postgres, files};
 use pgherd_postmaster::{Alive, alive};
 use pgherd_state_file::names;
 use pgherd_types::{bail, err};
 use serde::{Deserialize, Serialize};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// One directory that is swapped.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -22,12 +23,32 @@ pub struct Part {
     /// Where the current directory is kept until it is removed.
     #[serde(rename = "aside")]
     pub replaced: PathBuf,
+    /// A volume is mounted on `pg_wal`, so only the other entries are moved.
+    #[serde(default)]
+    pub has_wal_volume: bool,
 }
 
 impl Part {
     /// Have the contents of a directory that cannot be renamed been moved aside?
     fn is_emptied(&self) -> Outcome<bool> {
-        Ok(self.replaced.starts_with(&self.place) && files::exists(&self.replaced)?)
+        Ok(
+            (self.has_wal_volume || self.replaced.starts_with(&self.place))
+                && files::exists(&self.replaced)?,
+        )
+    }
+
+    fn move_to(&self, to: &Path) -> Outcome<()> {
+        match self.has_wal_volume {
+            true => move_out(&self.place, to, &|name| is_data(name) && name != "pg_wal"),
+            false => move_to_new(&self.place, to),
+        }
+    }
+
+    fn move_from(&self, from: &Path) -> Outcome<()> {
+        match self.has_wal_volume {
+            true => move_in(from, &self.place),
+            false => move_to_new(from, &self.place),
+        }
     }
 }
 
@@ -109,10 +130,10 @@ fn replace(part: &Part) -> Outcome<()> {
     }
     let has_old_content = files::entry_exists(&part.place)? && !part.is_emptied()?;
     if has_old_content {
-        move_to_new(&part.place, &part.replaced)?;
+        part.move_to(&part.replaced)?;
     }
     match &part.fresh {
-        Some(fresh) => move_to_new(fresh, &part.place),
+        Some(fresh) => part.move_from(fresh),
         None => Ok(()),
     }
 }
@@ -123,10 +144,10 @@ fn roll_back(swap: &Swap, completed: usize) -> Outcome<()> {
         if let Some(fresh) = &part.fresh
             && (index < completed || files::exists(fresh) == Ok(false))
         {
-            move_to_new(&part.place, fresh)?;
+            part.move_to(fresh)?;
         }
         if files::exists(&part.replaced)? {
-            move_to_new(&part.replaced, &part.place)?;
+            part.move_from(&part.replaced)?;
         }
     }
     Ok(())
@@ -195,6 +216,7 @@ mod tests {
             place: dir.join(place),
             fresh: Some(dir.join(fresh)),
             replaced: dir.join(replaced),
+            has_wal_volume: false,
         };
         let parts = vec![
             part("wal", "wal/.pgherd.wal.clone", "wal/.pgherd.wal.old.1"),

@@ -178,7 +178,7 @@ async fn by_basebackup(
     replace: bool,
     control: &OperationControl,
 ) -> Outcome<()> {
-    mounts::require_none(server)?;
+    mounts::wal_volume(server)?;
     free_space::ensure(server, from).await?;
     free_space::remove_leftovers(server, from).await?;
     let staging = server.staging();
