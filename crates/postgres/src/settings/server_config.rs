@@ -103,6 +103,12 @@ impl ServerConfig {
                 .entry("archive_mode".to_owned())
                 .or_insert_with(|| "on".to_owned());
         }
+        // The agent does not restart a crashed server in maintenance mode.
+        if settings.pause
+            && let Some(value) = parameters.get_mut("restart_after_crash")
+        {
+            "on".clone_into(value);
+        }
         parameters.retain(|name, _| !is_controlled(name));
         parameters.insert(
             "wal_keep_size".to_owned(),

@@ -1,0 +1,25 @@
+"""Maintenance mode suspends role changes, but not what keeps a server usable."""
+
+import os
+import signal
+
+import pytest
+
+from harness.wait import wait_until
+
+from .cluster import SHORT_TTL
+from .variants import variants
+
+
+@variants("witness", witness_pg15=pytest.mark.smoke)
+def test_a_crashed_backend_does_not_leave_the_primary_down(cluster) -> None:
+    primary = cluster.bootstrap(**SHORT_TTL)
+    cluster.cli("pause", "--wait").check_returncode()
+    wait_until("the parameter is overridden", lambda: primary.scalar("SHOW restart_after_crash") == "on")
+    checkpointer = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'"
+    crashed = primary.scalar(checkpointer)
+    os.kill(crashed, signal.SIGKILL)
+    wait_until("PostgreSQL has restarted", lambda: primary.scalar(checkpointer) != crashed)
+    assert cluster.wait_for_writes() is primary
+    cluster.cli("resume", "--wait").check_returncode()
+    wait_until("the parameter is restored", lambda: primary.scalar("SHOW restart_after_crash") == "off")
