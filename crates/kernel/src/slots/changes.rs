@@ -172,7 +172,12 @@ impl Planner<'_> {
             () => None,
         };
         if let Some(cause) = recreate_cause {
-            if let Some(drop) = self.drop(slot, cause) {
+            // The slot is created again, so maintenance mode need not prevent this.
+            let planner = Self {
+                drops: self.view.dcs_lost_since.is_none() && (self.drops || slot.managed),
+                ..*self
+            };
+            if let Some(drop) = planner.drop(slot, cause) {
                 target.changes.extend([
                     drop,
                     SlotChange::CreatePhysical {
