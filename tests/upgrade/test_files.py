@@ -132,6 +132,18 @@ def test_reinit_keeps_a_volume_on_pg_wal_in_place(pair: UpgradeCluster) -> None:
         assert not [*standby.home.glob("data.old*"), *standby.home.glob("data.clone*"), *wal.glob(".pgherd*")]
 
 
+def test_a_clone_can_be_compressed_on_the_server(pair: UpgradeCluster) -> None:
+    primary = pair.leader()
+    (standby,) = pair.others(primary)
+    primary.query("ALTER SYSTEM SET log_replication_commands = on")
+    primary.query("SELECT pg_reload_conf()")
+    standby.overrides = {"postgresql": {"basebackup": [{"compress": "server-gzip"}]}}
+    standby.restart_agent()
+    pair.wait_settled(OLD)
+    pair.run("reinit", pair.scope, standby.name, "--force", "--wait")
+    assert "COMPRESSION 'gzip'" in (primary.home / "data.pgherd/postgres.log").read_text()
+
+
 def test_reinit_refuses_a_foreign_clone_directory(pair: UpgradeCluster) -> None:
     (standby,) = pair.others(pair.leader())
     assert_reinit_fails(pair, standby, write_file(standby.home / "data.clone/plan.txt", "text"))

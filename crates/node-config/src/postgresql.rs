@@ -100,22 +100,6 @@ pub struct Postgresql {
     pub scripts: LocalScripts,
 }
 
-/// Options of pg_basebackup that the agent sets itself.
-const BASEBACKUP_OWN: &[&str] = &[
-    "pgdata",
-    "format",
-    "wal-method",
-    "xlog-method",
-    "gzip",
-    "compress",
-    "version",
-    "dbname",
-    "host",
-    "port",
-    "username",
-    "password",
-];
-
 /// Connection parameters for PostgreSQL's utilities and for standbys. The agent's connections to
 /// the local server do not use them.
 const CONNECTION_KEYWORDS: &[&str] = &[
@@ -174,7 +158,7 @@ pub fn read(section: Section) -> Result<Postgresql, SettingsError> {
             Some(_) => Some(section.parameters("recovery_conf")?),
         },
         overlays: server_files::overlays(&section)?,
-        basebackup: options(&section, "basebackup", BASEBACKUP_OWN)?,
+        basebackup: basebackup_options(&section)?,
         replica_methods: replica_methods(&section, &create_replica_methods)?,
         create_replica_methods,
         rewind_options: options(&section, "rewind", &REWIND_FORBIDDEN)?,
@@ -380,4 +364,22 @@ fn command(section: &Section, key: &str) -> Result<Option<Vec<String>>, Settings
     let words = shlex::split(&text)
         .ok_or_else(|| section.error(key, "has an unterminated quote or a trailing backslash"))?;
     Ok(Some(words))
+}
+
+fn basebackup_options(section: &Section) -> Result<Vec<String>, SettingsError> {
+    let mut all = options(section, "basebackup", &[])?;
+    all.retain(|option| {
+        let mut parts = option.trim_start_matches('-').splitn(2, '=');
+        let name = parts.next().unwrap_or_default();
+        let refusal = pgherd_postgres::basebackup_refusal(name, parts.next());
+        refusal
+            .inspect(|cause| {
+                section.warn(
+                    "basebackup",
+                    format!("option {name} is ignored, because {cause}"),
+                )
+            })
+            .is_none()
+    });
+    Ok(all)
 }

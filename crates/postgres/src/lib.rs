@@ -46,6 +46,7 @@ pub use observe::server_check::{ServerCheck, check_server};
 pub use observe::{Observation, Observer, find_wal_end, needs_wal_end};
 pub use operations::adopt::announce as announce_adoption;
 pub use operations::analyze::analyze_after_promotion;
+pub use operations::basebackup::refusal as basebackup_refusal;
 pub use operations::bootstrap::bootstrap;
 pub use operations::clone::{clone_by_basebackup, clone_from, restore};
 pub use operations::copy_slots::{check_slot_copy, copy as copy_slots};

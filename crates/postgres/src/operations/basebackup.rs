@@ -147,7 +147,7 @@ fn allowed(options: &[(String, Option<String>)]) -> Vec<String> {
 }
 
 /// The reason why an option cannot be used.
-fn refusal(name: &str, value: Option<&str>) -> Option<&'static str> {
+pub fn refusal(name: &str, value: Option<&str>) -> Option<&'static str> {
     if name == "compress" {
         let on_server = value.is_some_and(|value| value.starts_with("server"));
         return (!on_server).then_some(FORM);
