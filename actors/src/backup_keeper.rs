@@ -21,7 +21,7 @@ use pgherd_clock::{boottime, wall};
 use pgherd_messages::coordinator::BackupReported;
 use pgherd_messages::events::{EventInput, EventSink};
 use pgherd_messages::operation_progress::active_restore;
-use pgherd_postgres::{OperationControl, Outcome, Postgres};
+use pgherd_postgres::{OperationControl, Outcome, Postgres, RepositoryOptions};
 use pgherd_process::task::spawn_blocking;
 use pgherd_types::{
     BackupKind, BackupReport, Error, Instant, MemberName, NodeStatus, Result, ResultExt, Role,
@@ -51,6 +51,8 @@ pub struct BackupKeeper {
     status: Arc<ArcSwap<NodeStatus>>,
     reported: Recipient<BackupReported>,
     events: EventSink,
+    /// The section `backup` at the last tick. A survey writes pgBackRest's configuration.
+    repository: Option<RepositoryOptions>,
     duty: Duty,
     /// The last survey in this duty.
     survey: Option<Surveyed>,
@@ -145,6 +147,7 @@ impl BackupKeeper {
         events: EventSink,
     ) -> Self {
         Self {
+            repository: server.current().backup.clone(),
             server,
             status,
             reported,
@@ -174,6 +177,8 @@ impl BackupKeeper {
             (self.duty, self.survey, self.archiver) = (duty, None, None);
             self.attempts.abandon();
         }
+        let repository = self.server.current().backup.clone();
+        self.is_outdated |= std::mem::replace(&mut self.repository, repository) != self.repository;
         let is_running = is_running(&status);
         let is_primary = matches!(duty, Duty::Primary(..));
         self.watch_stream(&status, now);

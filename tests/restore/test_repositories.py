@@ -31,6 +31,18 @@ def test_s3(scratch_dir: Path, pgherd: Product) -> None:
             assert SECRET not in f"{node.log()}{cluster.key(f'members/{node.name}')}{node.query('SHOW ALL')}{node.backups()}"
 
 
+def test_a_reload_applies_a_new_s3_key(scratch_dir: Path, pgherd: Product) -> None:
+    cluster = BackupCluster(scratch_dir, pgherd, ASYNCHRONOUS, 1)
+    with s3_repository(scratch_dir / "s3") as cluster.backup, cluster:
+        node = cluster.bootstrap()
+        cluster.backup["options"]["repo1-s3-key"] = "rotated"
+        node.write_config()
+        cluster.run("reload", cluster.scope, "--force")
+        generated = node.home / "data.pgherd/backup/pgbackrest.conf"
+        wait_until("archive_command has the new key", lambda: "repo1-s3-key=rotated" in generated.read_text())
+        assert "restart pgherd" not in node.log()
+
+
 def test_a_configuration_file_of_the_user(scratch_dir: Path, pgherd: Product) -> None:
     cluster = BackupCluster(scratch_dir, pgherd)
     for node in cluster.nodes:

@@ -32,7 +32,7 @@ pub enum Expiry {
 impl Expiry {
     /// The default must not remove backups that were taken under another policy.
     pub fn of(server: &Postgres, survey: &Survey) -> Self {
-        let is_default = server.options.backup.as_ref().is_some_and(|it| {
+        let is_default = server.current().backup.as_ref().is_some_and(|it| {
             !matches!(it.location, Location::ConfigFile(_))
                 && !it.options.contains_key("repo1-retention-full")
         });

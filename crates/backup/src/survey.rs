@@ -90,7 +90,7 @@ fn with_warnings(
     let (surveyed, mut warnings) = (survey(&repository), repository.take_warnings());
     let major = major_version(&server.options.data_dir).unwrap_or(0);
     warnings.extend(
-        require_support(repository.options, major)
+        require_support(&repository.options, major)
             .err()
             .map(|e| e.into()),
     );

@@ -67,7 +67,7 @@ pub fn require_pgbackrest() -> Outcome<()> {
 }
 
 pub struct Repository<'a> {
-    pub options: &'a RepositoryOptions,
+    pub options: RepositoryOptions,
     pub postgres: &'a PostgresOptions,
     /// Holds the generated configuration, logs and temporary files.
     pub work: PathBuf,
@@ -87,7 +87,7 @@ impl Drop for Repository<'_> {
 impl<'a> Repository<'a> {
     /// Writes pgBackRest's configuration if it has changed.
     pub fn open(
-        options: &'a RepositoryOptions,
+        options: &RepositoryOptions,
         postgres: &'a PostgresOptions,
         work: PathBuf,
         control: &'a OperationControl,
@@ -101,7 +101,7 @@ impl<'a> Repository<'a> {
             write_private(&file, &text, postgres.run_as)?;
         }
         Ok(Self {
-            options,
+            options: options.clone(),
             postgres,
             work,
             control,
@@ -111,7 +111,8 @@ impl<'a> Repository<'a> {
 
     /// The repository of the section `backup`.
     pub fn of(server: &'a Postgres, control: &'a OperationControl) -> Outcome<Self> {
-        let options = server.options.backup.as_ref().ok_or_else(|| {
+        let current = server.current();
+        let options = current.backup.as_ref().ok_or_else(|| {
             err!(
                 "this member has no backup section",
                 hint = "add it, and restart the agent"

@@ -18,7 +18,7 @@ use pgherd_node_config::server_files::ServerFiles;
 use pgherd_node_config::store::Store;
 use pgherd_node_config::zookeeper::ZooKeeper;
 use pgherd_node_config::{Dcs, NodeSettings, WitnessSettings};
-use pgherd_postgres::{BootstrapMethod, ReplicaMethod};
+use pgherd_postgres::{BootstrapMethod, ReplicaMethod, RepositoryOptions};
 use pgherd_tls::{ServerFiles as TlsFiles, ServerIdentity};
 use pgherd_types::{LocalPolicy, Result, log_warning};
 use std::collections::BTreeSet;
@@ -85,7 +85,6 @@ classify! {
             name => "name",
             site => "site",
             namespace => "namespace",
-            backup => "backup",
             watchdog => "watchdog",
             virtual_ips => "virtual_ip",
             webhooks => "events.webhooks",
@@ -93,6 +92,7 @@ classify! {
         mixed: {
             restapi => restapi,
             dcs => dcs,
+            backup => backup,
             bootstrap => bootstrap,
             postgresql => postgresql,
             log => log,
@@ -307,6 +307,17 @@ fn dcs(old: &Dcs, new: &Dcs, keys: &mut Keys) {
         (Dcs::Kubernetes(old), Dcs::Kubernetes(new)) => kubernetes(old, new, keys),
         (Dcs::ZooKeeper(old), Dcs::ZooKeeper(new)) => zookeeper(old, new, keys),
         _ => keys.extend([old.section(), new.section()]),
+    }
+}
+
+fn backup(old: &Option<RepositoryOptions>, new: &Option<RepositoryOptions>, keys: &mut Keys) {
+    if old != new
+        && old
+            .as_ref()
+            .zip(new.as_ref())
+            .is_none_or(|(old, new)| !old.is_same_stanza(new))
+    {
+        keys.insert("backup");
     }
 }
 

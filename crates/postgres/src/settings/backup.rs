@@ -95,6 +95,11 @@ pub struct BackupSource {
 }
 
 impl RepositoryOptions {
+    /// Whether only the further options differ, which a reload can change.
+    pub fn is_same_stanza(&self, other: &Self) -> bool {
+        (&self.location, &self.stanza) == (&other.location, &other.stanza)
+    }
+
     /// `work` is the directory of the generated file and of pgBackRest's locks.
     pub(crate) fn config_file(&self, work: &Path) -> PathBuf {
         match &self.location {

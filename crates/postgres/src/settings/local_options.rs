@@ -24,7 +24,10 @@ pub(crate) fn changeable(started_with: &PostgresOptions, new: PostgresOptions) -
         database: started_with.database,
         pgpass: started_with.pgpass,
         from_backup: started_with.from_backup,
-        backup: started_with.backup,
+        backup: match (started_with.backup, new.backup) {
+            (Some(old), Some(new)) if old.is_same_stanza(&new) => Some(new),
+            (old, _) => old,
+        },
         run_as: started_with.run_as,
         ..new
     }

@@ -28,7 +28,6 @@ fn restart_cases() -> Value {
         "virtual_ip.address": "192.0.2.2/24", "virtual_ip.interface": "other",
         "virtual_ip.role": "replica",
         "backup.repository": "/other", "backup.config": "/other", "backup.stanza": "other",
-        "backup.options": {"process-max": 7},
         "bootstrap.dcs": {"ttl": 70}, "bootstrap.from_backup": {"repository": "/other"},
         "store.port": 7, "store.data_dir": "/other", "store.secure_restapi": true,
     })
@@ -75,6 +74,7 @@ fn reload_cases() -> Vec<(&'static str, Value)> {
             "store.",
             json!({"members": ["pg1"], "secret": format!("{SECRET}0"), "binary": "other"}),
         ),
+        ("backup.", json!({"options": {"process-max": 7}})),
         (
             "ctl.",
             json!({
