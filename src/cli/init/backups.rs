@@ -10,6 +10,7 @@ use pgherd_node_config::NodeSettings;
 use pgherd_postgres::{Location, require_pgbackrest};
 use pgherd_types::{Result, ResultExt, bail};
 use serde_json::{Map, Value, json};
+use std::ffi::OsString;
 use std::fs::Permissions;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
@@ -78,9 +79,17 @@ impl BackupArguments {
     }
 }
 
+/// The check of the repository inherits pgBackRest's own variables, but the service does not.
+fn repository_option((variable, value): (OsString, OsString)) -> Option<(String, Value)> {
+    let name = variable.to_str()?.strip_prefix("PGBACKREST_REPO1_")?;
+    let option = format!("repo1-{}", name.to_lowercase().replace('_', "-"));
+    let is_location = ["PATH", "TYPE", "S3_BUCKET"].contains(&name);
+    (!is_location).then_some((option, value.to_str()?.into()))
+}
+
 fn section(location: &Location, passphrase_variable: &str) -> Result<Map<String, Value>> {
     let mut section = Map::from_iter([("repository".to_owned(), json!(location.to_string()))]);
-    let mut options = Map::new();
+    let mut options = Map::from_iter(std::env::vars_os().filter_map(repository_option));
     if let Some(value) = std::env::var_os(passphrase_variable) {
         let passphrase = value.to_str().filter(|it| !it.trim().is_empty());
         let passphrase = passphrase
@@ -103,7 +112,7 @@ fn section(location: &Location, passphrase_variable: &str) -> Result<Map<String,
             );
         }
         if options.contains_key("repo1-s3-endpoint") {
-            options.insert("repo1-s3-uri-style".to_owned(), json!("path"));
+            options.entry("repo1-s3-uri-style").or_insert(json!("path"));
         }
     }
     if !options.is_empty() {
