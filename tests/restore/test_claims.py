@@ -1,11 +1,13 @@
 """What pgherd reports about the backups must be true, and retention must keep the usable ones."""
 
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
 
 from harness.disks import MemoryDisk
+from harness.processes import unprivileged
 from harness.products import Product
 from harness.wait import wait_until
 from upgrade.binaries import OLD
@@ -116,3 +118,14 @@ def test_settings_work_or_are_reported(scratch_dir: Path, pgherd: Product) -> No
         primary.overrides = {"backup": {"options": {"repo1-host": "127.0.0.1"}}}
         primary.write_config()
         assert "repo1-host needs pgBackRest 2.55" in cluster.cli("doctor").stdout
+
+
+def test_verify_removes_the_copy_of_a_killed_run(single: BackupCluster) -> None:
+    (node,), scratch = single.nodes, make_directory(single.home / "scratch")
+    arguments = ["backup", "verify", "--scratch", str(scratch)]
+    with subprocess.Popen(unprivileged([*single.cli_command(node), "-c", node.config_file, *arguments]), cwd=single.home) as command:
+        wait_until("the copy's server is running", (scratch / "data/postmaster.pid").exists, interval=0.01)
+        command.kill()
+    assert (scratch / "data").exists()
+    single.run(*arguments)
+    assert not list(scratch.iterdir())

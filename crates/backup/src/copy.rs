@@ -44,6 +44,8 @@ const LIMIT_MIN: u32 = 200;
 const WAL_SEGMENTS: u64 = 16;
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const AMCHECK_SINCE: u32 = 14;
+/// Marks a temporary copy, and is locked while that is in use.
+const LOCK_FILE: &str = "temporary.lock";
 
 pub struct CopyRequest<'a> {
     /// The member's own options. Its data directory is only read.
@@ -54,6 +56,8 @@ pub struct CopyRequest<'a> {
     pub target: &'a RestoreTarget,
     /// A time up to which every commit is known to be archived.
     pub complete_until: Option<WallTime>,
+    /// The next such request removes the copy if this process is killed.
+    pub is_temporary: bool,
 }
 
 /// A recovered copy. Unless it is kept, it is stopped and removed when this value is dropped.
@@ -64,6 +68,7 @@ pub struct RecoveredCopy<'a> {
     control: &'a OperationControl,
     has_created_dir: bool,
     is_kept: bool,
+    lock: Option<fs::File>,
     /// The latest backup, if it is damaged.
     damaged_backup: Option<String>,
 }
@@ -82,6 +87,9 @@ impl<'a> RecoveredCopy<'a> {
                 hint = "run the command on a member"
             )
         })?;
+        if request.is_temporary {
+            remove_abandoned(dir)?;
+        }
         let mut copy = Self {
             has_created_dir: claim(options, dir)?,
             options: options.for_directory(&options.data_dir),
@@ -89,8 +97,14 @@ impl<'a> RecoveredCopy<'a> {
             port: request.port,
             control,
             is_kept: false,
+            lock: None,
             damaged_backup: None,
         };
+        if request.is_temporary {
+            let locked = fs::File::create_new(dir.join(LOCK_FILE))
+                .and_then(|it| it.try_lock().map(|()| it).map_err(Into::into));
+            copy.lock = Some(locked.tried(|| format!("lock {}", dir.display()))?);
+        }
         let repository = Repository::open(source, options, dir.join("pgbackrest"), control)?;
         let plan = CopyPlan::find(
             &repository,
@@ -359,6 +373,41 @@ impl Drop for RecoveredCopy<'_> {
             let _ = fs::remove_dir(self.dir);
         }
     }
+}
+
+/// Stops and removes a temporary copy whose command was killed. Other files stay.
+fn remove_abandoned(dir: &Path) -> Outcome<()> {
+    const ENTRIES: [&str; 6] = [
+        "data",
+        "tablespaces",
+        "pgbackrest",
+        "postgres.log",
+        "pg_ctl.log",
+        "pg_amcheck.log",
+    ];
+    let Some(_lock) = fs::File::open(dir.join(LOCK_FILE))
+        .ok()
+        .filter(|it| it.try_lock().is_ok())
+    else {
+        return Ok(());
+    };
+    if Killer::new(&dir.join("data"))
+        .kill_all(KILL_TIMEOUT)
+        .is_err()
+    {
+        bail!(
+            "could not stop the server of an earlier run in {}",
+            dir.display(),
+            hint = "stop it, and retry"
+        );
+    }
+    for entry in files::entries(dir)? {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if ENTRIES.contains(&name.as_str()) || name.starts_with(".s.PGSQL.") {
+            remove_entry(&entry.path())?;
+        }
+    }
+    files::remove(&dir.join(LOCK_FILE))
 }
 
 /// Makes `dir` an empty, private directory. Returns whether it had to be created.

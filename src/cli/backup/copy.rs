@@ -30,7 +30,7 @@ pub async fn verify(session: &Session<'_>, scope: &str, scratch: Option<&Path>) 
         session,
         (scope, options),
         place,
-        RestoreTarget::default(),
+        None,
         move |copy, report| {
             let recovered_in = began_at.elapsed();
             report("checking tables and indexes".to_owned());
@@ -74,7 +74,7 @@ pub async fn serve(
         session,
         (scope, options),
         (dir.clone(), port),
-        target,
+        Some(target),
         |copy, _| copy.serve(),
     )
     .await?;
@@ -151,11 +151,12 @@ impl Drop for Work {
     }
 }
 
+/// Without a target, the copy is a temporary one of the latest state.
 async fn recover<T: Send + 'static>(
     session: &Session<'_>,
     (scope, options): (&str, PostgresOptions),
     (dir, port): (PathBuf, u16),
-    target: RestoreTarget,
+    target: Option<RestoreTarget>,
     then: impl FnOnce(RecoveredCopy<'_>, &dyn Fn(String)) -> pgherd_postgres::Outcome<T>
     + Send
     + 'static,
@@ -173,7 +174,8 @@ async fn recover<T: Send + 'static>(
             options: &options,
             dir: &dir,
             port,
-            target: &target,
+            is_temporary: target.is_none(),
+            target: &target.unwrap_or_default(),
             complete_until,
         };
         let report = |line| drop(steps.try_send(line));
