@@ -18,9 +18,11 @@ use pgherd_backup::{
     survey_as_primary, survey_as_standby, survey_without_primary, take_backup,
 };
 use pgherd_clock::{boottime, wall};
+use pgherd_conditions::member_key::BACKUP_VERIFY_FAILED;
 use pgherd_messages::coordinator::BackupReported;
 use pgherd_messages::events::{EventInput, EventSink};
 use pgherd_messages::operation_progress::active_restore;
+use pgherd_postgres::repository::results::RecordedFailure;
 use pgherd_postgres::{OperationControl, Outcome, Postgres, RepositoryOptions};
 use pgherd_process::task::spawn_blocking;
 use pgherd_types::{
@@ -35,6 +37,7 @@ use tokio::sync::watch;
 const TICK: Duration = Duration::from_secs(1);
 const SURVEY_INTERVAL: Duration = Duration::from_secs(300);
 const SURVEY_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+const RECORDED_FAILURE_INTERVAL: Duration = Duration::from_secs(5);
 const ARCHIVER_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A standby that has not streamed for this long reads the archive. No failover takes as long once
 /// the cluster has a leader again.
@@ -69,6 +72,8 @@ pub struct BackupKeeper {
     archiver_checked_at: Instant,
     /// Why the WAL of this former primary is not archived.
     backlog_failure: Option<Error>,
+    verification_failure: Option<Error>,
+    own_damage: Option<Error>,
     attempts: Attempts,
     /// Since when this standby has not been streaming from a leader, until it may read the archive.
     stream: Stream,
@@ -162,6 +167,8 @@ impl BackupKeeper {
             archiver: None,
             archiver_checked_at: Instant::default(),
             backlog_failure: None,
+            verification_failure: None,
+            own_damage: None,
             attempts: Attempts::default(),
             stream: Stream::Unknown,
             leader: None,
@@ -336,9 +343,12 @@ impl BackupKeeper {
         let Some((full_at, any_at)) = latest_starts(survey) else {
             return Some((BackupKind::Full, None));
         };
-        let due = schedule
-            .due(full_at, any_at, now)
-            .map(|(kind, at)| (kind, Some(at)));
+        let due = schedule.due(full_at, any_at, now).map(|(kind, at)| {
+            match self.has_failed_verification(full_at) {
+                true => (BackupKind::Full, Some(at)),
+                false => (kind, Some(at)),
+            }
+        });
         due.or(survey
             .usable
             .is_none()
@@ -399,6 +409,31 @@ impl BackupKeeper {
                 .attempts
                 .progress(progress.unwrap_or_default(), boottime());
         });
+    }
+
+    /// Other processes and threads change these files.
+    fn read_recorded_failures(&mut self, ctx: &mut Context<Self>) {
+        let (server, kinds) = (
+            self.server.clone(),
+            [RecordedFailure::Verification, RecordedFailure::Checksums],
+        );
+        let read = spawn_blocking(move || kinds.map(|it| it.get(server.options())));
+        mailbox::after(ctx, read, |failures, keeper, ctx| {
+            [keeper.verification_failure, keeper.own_damage] = failures.unwrap_or_default();
+            ctx.run_later(RECORDED_FAILURE_INTERVAL, Self::read_recorded_failures);
+        });
+    }
+
+    /// Whether a verification on any member has failed since this time.
+    fn has_failed_verification(&self, since: WallTime) -> bool {
+        let status = self.status.load();
+        let members = status
+            .cluster()
+            .into_iter()
+            .flat_map(|it| it.members.values());
+        members
+            .flat_map(|it| &it.doc.conditions)
+            .any(|it| it.id == BACKUP_VERIFY_FAILED.id && it.since > Some(since))
     }
 
     fn check_archiver(&mut self, ctx: &mut Context<Self>) {
@@ -490,6 +525,7 @@ impl Actor for BackupKeeper {
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(crate::mailbox::MAILBOX_CAPACITY);
         ctx.run_interval(TICK, Self::tick);
+        self.read_recorded_failures(ctx);
         self.protect_backlog(ctx);
         self.archive_backlog(ctx);
     }

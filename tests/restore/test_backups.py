@@ -104,6 +104,12 @@ def test_verify_finds_a_damaged_backup(cluster: BackupCluster) -> None:
     bundle = max(cluster.repository.glob("backup/test/latest/bundle/*"), key=lambda path: path.stat().st_size)
     bundle.write_bytes(bytes(bundle.stat().st_size))
     assert "restore" in cluster.run("backup", "verify", exit_code=1)
+    cluster.wait_for_status("CRITICAL", "pgherd backup verify has failed")
+    known = cluster.leader().full_backups()
+    cluster.run("edit-config", "--force", "-s", "backup.incremental='* * * * *'")
+    wait_until("the next backup is a full one", lambda: cluster.leader().full_backups()[-1] not in known, 180, 1)
+    cluster.run("backup", "verify")
+    wait_until("the problem is cleared", lambda: not cluster.nodes[0].problems())
 
 
 def test_a_copy_writes_only_into_its_own_directory(cluster: BackupCluster) -> None:

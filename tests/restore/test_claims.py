@@ -16,16 +16,33 @@ from upgrade.cluster import ASYNCHRONOUS, CHECK, make_directory
 from .cluster import FINISH, BackupCluster
 
 
+def back_up_damaged_page(cluster: BackupCluster) -> str:
+    primary = cluster.leader()
+    file = primary.scalar("SELECT pg_relation_filepath('accounts')")
+    primary.query("ALTER TABLE accounts SET (autovacuum_enabled = off); CHECKPOINT")
+    with (primary.data_dir / file).open("r+b") as table:
+        table.seek(16000)
+        table.write(b"damage")
+    assert "invalid page checksum" in cluster.run("backup", "--full", exit_code=1)
+    return file
+
+
+def test_a_damaged_member_is_reported_until_it_is_reinitialized(cluster: BackupCluster) -> None:
+    damaged = cluster.leader()
+    back_up_damaged_page(cluster)
+    cluster.switch_over()
+    cluster.run("backup", "--full")
+    cluster.wait_for_status("CRITICAL", f"damaged pages on {damaged.name}")
+    cluster.run("reinit", cluster.scope, damaged.name, "--wait", "--force")
+    wait_until("the problem is cleared", lambda: not damaged.problems())
+
+
 @pytest.mark.smoke
 def test_a_damaged_page_is_reported_and_never_copied(scratch_dir: Path, pgherd: Product) -> None:
     with BackupCluster(scratch_dir, pgherd, ASYNCHRONOUS | {"backup": {"retention": 1}}, 2) as cluster:
         primary = cluster.bootstrap()
-        (standby,), (clean,), file = cluster.others(primary), primary.full_backups(), primary.scalar("SELECT pg_relation_filepath('accounts')")
-        primary.query("ALTER TABLE accounts SET (autovacuum_enabled = off); CHECKPOINT")
-        with (primary.data_dir / file).open("r+b") as table:
-            table.seek(16000)
-            table.write(b"damage")
-        assert "invalid page checksum" in cluster.run("backup", "--full", exit_code=1)
+        (standby,), (clean,) = cluster.others(primary), primary.full_backups()
+        file = back_up_damaged_page(cluster)
         cluster.wait_for_status("CRITICAL", file, f"reinitialize {primary.name}")
         assert "damaged" in cluster.run("backup", "list")
         assert clean in primary.full_backups()
@@ -39,7 +56,7 @@ def test_a_damaged_page_is_reported_and_never_copied(scratch_dir: Path, pgherd: 
             cluster.wait_settled(OLD)
             cluster.assert_same_data(writers)
         cluster.run("backup")
-        assert not primary.problems()
+        wait_until("the problem is cleared", lambda: not primary.problems())
 
 
 def test_an_unmounted_repository_is_not_created_again(single: BackupCluster) -> None:

@@ -7,7 +7,8 @@ use pgherd_backup::{ArchiverTrouble, Expiry, Survey};
 use pgherd_clock::{boottime, wall};
 use pgherd_conditions::member_key::{
     ARCHIVE_FAILING, ARCHIVE_GAP, BACKUP_DAMAGED, BACKUP_FAILED, BACKUP_KINDS, BACKUP_OVERDUE,
-    BACKUP_WARNING, REPOSITORY_DIFFERS, REPOSITORY_FAILING, REPOSITORY_FULL, RETENTION_UNSET,
+    BACKUP_VERIFY_FAILED, BACKUP_WARNING, REPOSITORY_DIFFERS, REPOSITORY_FAILING, REPOSITORY_FULL,
+    RETENTION_UNSET,
 };
 use pgherd_conditions::{Finding, Kind, TEXT_CHARS_MAX};
 use pgherd_messages::coordinator::BackupReported;
@@ -119,7 +120,16 @@ impl BackupKeeper {
             .map(|(ArchiverTrouble::NotConfigured(text) | ArchiverTrouble::Failing(text))| text);
         let mut found = vec![
             (&REPOSITORY_FAILING, hung.or(failing)),
-            (&BACKUP_DAMAGED, self.survey().and_then(damage)),
+            (
+                &BACKUP_DAMAGED,
+                self.survey().and_then(damage).or(self.own_damage.clone()),
+            ),
+            (
+                &BACKUP_VERIFY_FAILED,
+                self.verification_failure
+                    .as_ref()
+                    .map(|it| err!("pgherd backup verify has failed", source = it)),
+            ),
             (&REPOSITORY_FULL, full),
             (&ARCHIVE_FAILING, archiver.or(self.backlog_failure.clone())),
         ];

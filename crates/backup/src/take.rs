@@ -4,9 +4,10 @@ use super::expire::{self, Expiry};
 use pgherd_postgres::process::control::OperationControl;
 use pgherd_postgres::process::error::{OperationError, Outcome};
 use pgherd_postgres::repository::catalog::MEMBER;
+use pgherd_postgres::repository::results::RecordedFailure;
 use pgherd_postgres::repository::{Repository, repository_full};
 use pgherd_postgres::server::Postgres;
-use pgherd_types::{BackupKind, Error, Timeline};
+use pgherd_types::{BackupKind, Error, Timeline, err};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -43,6 +44,22 @@ pub fn take(
         }
         taken => taken?,
     };
+    // An incremental backup may have skipped the damaged files.
+    if let Some(latest) = repository
+        .catalog_of(None)?
+        .backups
+        .pop()
+        .filter(|it| it.is_damaged || it.kind == BackupKind::Full)
+    {
+        let damage = latest.is_damaged.then(|| {
+            err!(
+                "the backup {} has found damaged pages on {}",
+                latest.label,
+                server.options.name
+            )
+        });
+        RecordedFailure::Checksums.set(&server.options, damage.as_ref())?;
+    }
     if repository.options.value("backup", "expire-auto").as_deref() != Some("n") {
         expire::run(&repository, expiry, timeline)?;
     }

@@ -59,7 +59,14 @@ crate::conditions! {
         remedy: "check with pgherd backup list that a later backup exists",
         is_logged: false,
     }
-    /// The latest backup has pages with an invalid checksum.
+    /// The last `pgherd backup verify` on this member has failed. The next scheduled backup is a full one.
+    BACKUP_VERIFY_FAILED {
+        id: "backup_verify_failed",
+        severity: Critical,
+        remedy: "run pgherd backup --full, then pgherd backup verify on that member",
+        is_logged: false,
+    }
+    /// The latest backup, or the last one of this member, has pages with an invalid checksum.
     BACKUP_DAMAGED {
         id: "backup_damaged",
         severity: Critical,
@@ -129,7 +136,7 @@ crate::conditions! {
 }
 
 /// The findings of the backup keeper.
-pub static BACKUP_KINDS: [&Kind; 10] = [
+pub static BACKUP_KINDS: [&Kind; 11] = [
     &REPOSITORY_FAILING,
     &REPOSITORY_DIFFERS,
     &ARCHIVE_FAILING,
@@ -140,6 +147,7 @@ pub static BACKUP_KINDS: [&Kind; 10] = [
     &BACKUP_WARNING,
     &BACKUP_DAMAGED,
     &REPOSITORY_FULL,
+    &BACKUP_VERIFY_FAILED,
 ];
 
 pub fn backup_kind(id: &str) -> Option<&'static Kind> {

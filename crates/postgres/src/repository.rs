@@ -5,6 +5,7 @@
 //! - `records` reads commits from the archive, and `skeleton` the control file from a backup.
 //! - `resolve` turns an operator's target into a backup, a timeline and a WAL position.
 //! - `copy_plan` does so for a copy.
+//! - `results` keeps the failures that a member has found.
 
 pub mod archive;
 pub mod catalog;
@@ -13,6 +14,7 @@ pub(crate) mod output;
 mod push_lock;
 pub mod records;
 pub mod resolve;
+pub mod results;
 pub(crate) mod skeleton;
 pub mod version;
 

@@ -7,9 +7,11 @@ use pgherd_agent::wire::postgres_options;
 use pgherd_api::requests::BackupRequestKind;
 use pgherd_api_client::printable;
 use pgherd_backup::{CopyRequest, RecoveredCopy};
+use pgherd_postgres::repository::results::RecordedFailure;
 use pgherd_postgres::{OperationControl, PostgresOptions, state_dir_for};
 use pgherd_state_file::names;
 use pgherd_types::{Error, RestoreTarget, WallTime, err};
+use std::cell::Cell;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -178,10 +180,23 @@ async fn recover<T: Send + 'static>(
             target: &target.unwrap_or_default(),
             complete_until,
         };
-        let report = |line| drop(steps.try_send(line));
-        drop(done.send(
-            RecoveredCopy::create(&request, &own, &report).and_then(|copy| then(copy, &report)),
-        ));
+        let has_begun = Cell::new(false);
+        let report = |line| {
+            has_begun.set(true);
+            drop(steps.try_send(line));
+        };
+        let result =
+            RecoveredCopy::create(&request, &own, &report).and_then(|copy| then(copy, &report));
+        // A refused or cancelled run shows nothing about the backup.
+        if request.is_temporary && has_begun.get() && own.check_cancelled().is_ok() {
+            let failure = result.as_ref().err().cloned().map(Error::from);
+            if let Err(cause) = RecordedFailure::Verification.set(&options, failure.as_ref()) {
+                report(format!(
+                    "warning: pgherd status will not show this result: {cause}"
+                ));
+            }
+        }
+        drop(done.send(result));
     });
     let _work = Work(control, Some(thread));
     while let Some(line) = lines.recv().await {

@@ -15,6 +15,7 @@ use crate::operations::{basebackup, unarchived_wal};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::repository::Repository;
+use crate::repository::results::RecordedFailure;
 use crate::server::{Postgres, control_data, files};
 use crate::settings::methods::{CloneMethod, ReplicaMethod};
 use pgherd_sql_client::conninfo::pair;
@@ -101,7 +102,8 @@ async fn create(
     let created = try_in_order(server, from, &methods, replace, control).await;
     operation_marker::finish(server)?;
     // A delta restore, a lack of disk space or a rewind that failed may have left saved files.
-    created.and_then(|()| own_files::restore(server))
+    created.and_then(|()| own_files::restore(server))?;
+    RecordedFailure::Checksums.set(&server.options, None)
 }
 
 async fn source_version(server: &Postgres, from: &Upstream) -> Option<u32> {

@@ -18,6 +18,7 @@ use crate::repository::archive::Archive;
 use crate::repository::catalog::{Catalog, Tablespace};
 use crate::repository::copy_plan::CopyPlan;
 use crate::repository::resolve::Contents;
+use crate::repository::results::RecordedFailure;
 use crate::server::control_data::major_version;
 use crate::server::entries::Entry;
 use crate::server::file_modes::write_server_file;
@@ -91,6 +92,7 @@ pub(crate) fn overwrite(
     tool.run(server, repository.control)?;
     let log = files::read(&server.options.backup_dir().join(RESTORE_LOG))?.unwrap_or_default();
     repository.parse(&String::from_utf8_lossy(&log));
+    RecordedFailure::Checksums.set(&server.options, None)?;
     own_files::restore_with_configuration(server)
 }
 
