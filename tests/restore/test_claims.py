@@ -146,3 +146,14 @@ def test_verify_removes_the_copy_of_a_killed_run(single: BackupCluster) -> None:
     assert (scratch / "data").exists()
     single.run(*arguments)
     assert not list(scratch.iterdir())
+
+
+def test_wal_that_was_expired_on_purpose_is_no_gap(scratch_dir: Path, pgherd: Product) -> None:
+    cluster = BackupCluster(scratch_dir, pgherd, ASYNCHRONOUS, 1)
+    cluster.backup["options"] = {"repo1-retention-archive": 1}
+    with cluster:
+        node = cluster.bootstrap()
+        segments = [node.write_segment() for _ in range(2)]
+        cluster.run("backup", "--full")
+        assert len(node.full_backups()) == 2 and not any(map(cluster.is_archived, segments))
+        assert not node.problems()

@@ -222,6 +222,10 @@ fn summarize(contents: &Contents<'_>, history: &History<'_>, next: u64) -> Outco
         is_full: repository.is_full(),
         ..Survey::default()
     };
+    let wal_retention = repository
+        .options
+        .value("expire", "repo1-retention-archive")
+        .and_then(|it| it.parse::<usize>().ok());
     let mut covered_until = None;
     for backup in history.backups(catalog) {
         if Some(history.archive.files.number_at(backup.start_lsn)) < covered_until {
@@ -236,7 +240,15 @@ fn summarize(contents: &Contents<'_>, history: &History<'_>, next: u64) -> Outco
         survey
             .ranges
             .extend(until.map(|until| (backup.consistent_at(), until)));
-        if end < next || history.gap(backup.start_lsn).is_some() {
+        // pgBackRest keeps only the WAL that makes an older backup consistent.
+        let later = catalog
+            .backups
+            .iter()
+            .filter(|it| it.start_lsn > backup.start_lsn)
+            .count();
+        let is_expired = wal_retention.is_some_and(|it| later >= it)
+            && end == history.archive.files.number_at(backup.stop_lsn) + 1;
+        if !is_expired && (end < next || history.gap(backup.start_lsn).is_some()) {
             let segment = history.archive.files.name(history.timeline_of(end), end);
             survey.gap = Some((segment, until.unwrap_or(backup.finished_at)));
         }
