@@ -47,6 +47,8 @@ pub struct ApiOptions {
     pub keep_alive: Duration,
     /// How long a client may take to send the head of a request.
     pub client_request_timeout: Duration,
+    /// How long a client may take for the TLS handshake.
+    pub handshake_timeout: Duration,
     /// Maximum connections per thread. Further connections wait in the backlog.
     pub max_connections: usize,
     /// Connections that may wait to be accepted.
@@ -72,6 +74,7 @@ impl Default for ApiOptions {
             workers: 1,
             keep_alive: Duration::from_secs(30),
             client_request_timeout: Duration::from_secs(5),
+            handshake_timeout: Duration::from_secs(5),
             // more than the number of event readers (1200), which must not block health checks
             max_connections: 2000,
             backlog: 1024,
@@ -324,7 +327,7 @@ fn serve_on(
 ) -> io::Result<ServerBuilder> {
     let address = listener.local_addr()?;
     let (keep_alive, head_timeout) = (options.keep_alive, options.client_request_timeout);
-    let also_plain = options.also_plain;
+    let (also_plain, handshake_timeout) = (options.also_plain, options.handshake_timeout);
     let stopping = server.graceful_shutdown_signal();
     server.listen(format!("api-{address}"), listener, move || {
         worker::mark_http_worker();
@@ -344,7 +347,8 @@ fn serve_on(
             .local_addr(address)
             .on_connect_ext(connection::remember)
             .h1(map_config(app, |_| AppConfig::default()));
-        fn_service(move |tcp| connection::open(tcp, tls.load_full(), also_plain)).and_then(http)
+        fn_service(move |tcp| connection::open(tcp, tls.load_full(), also_plain, handshake_timeout))
+            .and_then(http)
     })
 }
 

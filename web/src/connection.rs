@@ -24,7 +24,6 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first byte of every TLS connection. No HTTP request begins with it.
 const HANDSHAKE_RECORD: u8 = 0x16;
 
@@ -106,6 +105,7 @@ pub async fn open(
     tcp: TcpStream,
     tls: Option<Arc<ListenerTls>>,
     also_plain: bool,
+    timeout: Duration,
 ) -> Result<(Connection, Option<SocketAddr>), DispatchError> {
     let peer = tcp.peer_addr().ok();
     let from = peer.map(|peer| peer.ip());
@@ -114,8 +114,8 @@ pub async fn open(
     });
     let stream = match &tls {
         None => Stream::Plain(tcp),
-        Some(_) if also_plain && !begins_with_tls(&tcp).await? => Stream::Plain(tcp),
-        Some(tls) => handshake(tcp, tls)
+        Some(_) if also_plain && !begins_with_tls(&tcp, timeout).await? => Stream::Plain(tcp),
+        Some(tls) => handshake(tcp, tls, timeout)
             .await
             .inspect_err(|e| refused_handshakes::report(from, e))?,
     };
@@ -139,16 +139,16 @@ pub async fn open(
     Ok((connection, peer))
 }
 
-async fn begins_with_tls(tcp: &TcpStream) -> io::Result<bool> {
+async fn begins_with_tls(tcp: &TcpStream, timeout: Duration) -> io::Result<bool> {
     let mut first = [0];
-    tokio::time::timeout(HANDSHAKE_TIMEOUT, tcp.peek(&mut first)).await??;
+    tokio::time::timeout(timeout, tcp.peek(&mut first)).await??;
     Ok(first == [HANDSHAKE_RECORD])
 }
 
-async fn handshake(tcp: TcpStream, tls: &ListenerTls) -> io::Result<Stream> {
+async fn handshake(tcp: TcpStream, tls: &ListenerTls, timeout: Duration) -> io::Result<Stream> {
     let accepted = TlsAcceptor::from(tls.config.clone()).accept(tcp);
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out");
-    let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, accepted).await;
+    let stream = tokio::time::timeout(timeout, accepted).await;
     Ok(Stream::Tls(Box::new(stream.map_err(late)??)))
 }
 

@@ -102,6 +102,8 @@ pub const TABLE: &[Group] = &[
             ("ALLOWLIST", List),
             ("ALLOWLIST_INCLUDE_MEMBERS", Bool),
             ("REQUEST_QUEUE_SIZE", Int),
+            ("HANDSHAKE_TIMEOUT", Int),
+            ("REQUEST_TIMEOUT", Int),
             ("SERVER_TOKENS", Text),
         ],
     },

@@ -170,7 +170,9 @@ pub fn read(section: Section) -> Result<Postgresql, SettingsError> {
         use_unix_socket: section.flag("use_unix_socket")?.unwrap_or(false),
         use_unix_socket_repl: section.flag("use_unix_socket_repl")?.unwrap_or(false),
         krbsrvname: section.text("krbsrvname")?,
-        pg_ctl_timeout: seconds(&section, "pg_ctl_timeout")?.unwrap_or(Duration::from_secs(60)),
+        pg_ctl_timeout: section
+            .seconds("pg_ctl_timeout")?
+            .unwrap_or(Duration::from_secs(60)),
         scripts: scripts(&section)?,
     };
     if section.raw("use_slots").is_some() {
@@ -326,18 +328,10 @@ fn login(logins: &Section, role: &str) -> Result<Option<DatabaseCredentials>, Se
     }))
 }
 
-fn seconds(section: &Section, key: &str) -> Result<Option<Duration>, SettingsError> {
-    match section.integer(key)? {
-        None => Ok(None),
-        Some(seconds @ 1..=86_400) => Ok(Some(Duration::from_secs(seconds.unsigned_abs()))),
-        Some(_) => Err(section.error(key, "must be between 1 and 86400 seconds")),
-    }
-}
-
 fn scripts(section: &Section) -> Result<LocalScripts, SettingsError> {
     Ok(LocalScripts {
         callbacks: callbacks(section)?,
-        callback_timeout: seconds(section, "callback_timeout")?,
+        callback_timeout: section.seconds("callback_timeout")?,
         pre_promote: command(section, "pre_promote")?,
         before_stop: command(section, "before_stop")?,
     })

@@ -8,6 +8,7 @@ use super::tls;
 use pgherd_api::headers::{AllHeaders, ExtraHeaders, ServerTokens};
 use pgherd_tls::{Issuer, ServerFiles, ServerIdentity};
 use pgherd_types::{HostPort, err};
+use std::time::Duration;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BasicCredentials {
@@ -36,6 +37,10 @@ pub struct RestApi {
     pub tls: Option<ServerFiles>,
     /// The listen backlog. `None` means the default.
     pub request_queue_size: Option<u32>,
+    /// How long a client may take for the TLS handshake.
+    pub handshake_timeout: Option<Duration>,
+    /// How long a client may take to send the headers of its request.
+    pub request_timeout: Option<Duration>,
 }
 
 impl RestApi {
@@ -70,6 +75,8 @@ pub fn read(section: Section, issuer: Option<Issuer>) -> Result<RestApi, Setting
     // `restapi_tls` reads them, because they depend on other sections.
     section.mark_known(&["managed_tls", "ca_certificate"]);
     let request_queue_size = request_queue_size(&section)?;
+    let handshake_timeout = section.seconds("handshake_timeout")?;
+    let request_timeout = section.seconds("request_timeout")?;
     // Accepted but ignored, because requests do not wait for a thread.
     section.integer("thread_pool_size")?;
     section.finish();
@@ -82,6 +89,8 @@ pub fn read(section: Section, issuer: Option<Issuer>) -> Result<RestApi, Setting
         headers,
         tls,
         request_queue_size,
+        handshake_timeout,
+        request_timeout,
     })
 }
 

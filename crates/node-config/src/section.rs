@@ -7,6 +7,7 @@ use pgherd_types::{Error, err};
 use serde_json::{Map, Value};
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
 
 /// Shared by all sections: the origins of values, and the warnings.
 pub struct Diagnostics {
@@ -193,6 +194,14 @@ impl<'a> Section<'a> {
         number
             .map(Some)
             .ok_or_else(|| self.error(key, format!("must be an integer, not {}", kind(value))))
+    }
+
+    pub fn seconds(&self, key: &str) -> Result<Option<Duration>, SettingsError> {
+        match self.integer(key)? {
+            None => Ok(None),
+            Some(seconds @ 1..=86_400) => Ok(Some(Duration::from_secs(seconds.unsigned_abs()))),
+            Some(_) => Err(self.error(key, "must be between 1 and 86400 seconds")),
+        }
     }
     /// Reads a TCP port number.
     pub fn port(&self, key: &str) -> Read<Option<u16>> {

@@ -69,6 +69,12 @@ pub fn api(restapi: &RestApi, tls: Option<ListenerTls>) -> ApiOptions {
         tls,
         also_plain: restapi.has_managed_tls(),
         backlog: restapi.request_queue_size.unwrap_or(defaults.backlog),
+        handshake_timeout: restapi
+            .handshake_timeout
+            .unwrap_or(defaults.handshake_timeout),
+        client_request_timeout: restapi
+            .request_timeout
+            .unwrap_or(defaults.client_request_timeout),
         ..defaults
     }
 }

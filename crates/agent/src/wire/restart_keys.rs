@@ -107,6 +107,8 @@ classify! {
             listen => "restapi.listen",
             connect_address => "restapi.connect_address",
             request_queue_size => "restapi.request_queue_size",
+            handshake_timeout => "restapi.handshake_timeout",
+            request_timeout => "restapi.request_timeout",
         }
         mixed: { tls => https, }
         reloadable: { authentication, allowlist, allowlist_include_members, headers, }

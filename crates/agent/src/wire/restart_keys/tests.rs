@@ -17,6 +17,7 @@ fn restart_cases() -> Value {
         "scope": "other", "name": "other", "site": "other", "namespace": "/other",
         "restapi.listen": "127.0.0.1:1", "restapi.connect_address": "other:1",
         "restapi.request_queue_size": 7, "restapi.managed_tls": true,
+        "restapi.handshake_timeout": 7, "restapi.request_timeout": 7,
         "log.type": "plain", "log.dir": "/other", "log.file_size": 7, "log.file_num": 7,
         "log.mode": "0600", "log.format": ["message"], "log.dateformat": "%Y",
         "log.static_fields": {"a": "b"}, "log.deduplicate_heartbeat_logs": true,
