@@ -3,6 +3,7 @@
 use crate::early;
 use crate::state::leader_change::Outage;
 use crate::state::view::View;
+use core::time::Duration;
 use pgherd_types::{
     Cluster, FailoverCause, FailoverKey, FailoverSummary, HandoverKind, Instant, LeaderKey,
     LeaderLoss, Lsn, Member, MemberName, Now, Role, RunningServer, Schedule, SyncMode, SyncName,
@@ -79,10 +80,15 @@ impl View {
         let ended_on = status.ended_on.filter(|_| *status != before.status);
         let cause = cause(self, key, before, cluster, ended_on.is_some(), health, now);
         let down_since = self.leader_change.leader_down_since.take();
+        // Consul grants longer leases than a short `ttl` requests.
+        let granted = self
+            .lease
+            .current
+            .map(|it| Duration::from_millis(it.ttl_ms));
         let healthy_at = match cause {
             FailoverCause::LeaseExpired => health
                 .responded_at
-                .max(Some(now.mono.minus(self.settings.ttl))),
+                .max(Some(now.mono.minus(granted.unwrap_or(self.settings.ttl)))),
             FailoverCause::EarlyFailover => health.responded_at,
             _ => down_since,
         };

@@ -301,3 +301,11 @@ fn a_stop_of_the_leaders_service_is_a_switchover() {
         "{text}"
     );
 }
+
+#[test]
+fn the_detection_time_is_that_of_the_granted_lease() {
+    let mut standby = Standby::with_lease_left(1);
+    standby.view.lease.current.as_mut().unwrap().ttl_ms = 40_000;
+    let summary = standby.reads(1000, lease_ends).is_promoted(PUBLISHED, 2);
+    assert_eq!(summary.detection_ms, Some(40_000));
+}
