@@ -222,6 +222,8 @@ def test_a_copy_has_the_parameters_of_its_source_but_not_its_subscriptions(scrat
     assert "already has the stanza" in init(scratch_dir, pgherd, "--backup", source.repository, PGHERD_BACKUP_PASSPHRASE="hidden words")[0]
     assert "pgBackRest 2.55" in init(scratch_dir, pgherd, "--backup", source.home / "new", "--bin-dir", installed(NEW))[0]
     assert "PGHERD_FROM_BACKUP_PASSPHRASE" in init(scratch_dir, pgherd, "--from-backup", source.repository)[0]
+    variables = {"PGBACKREST_REPO1_CIPHER_TYPE": "aes-256-cbc", "PGBACKREST_REPO1_CIPHER_PASS": "hidden words"}
+    assert "hidden words" in str(init(make_directory(scratch_dir / "own"), pgherd, "--from-backup", source.repository, **variables)[1])
     output, generated = init(scratch_dir, pgherd, "--from-backup", source.repository, PGHERD_FROM_BACKUP_PASSPHRASE="hidden words")
     assert "written at" in output and interrupted in output and "maximum_lag_on_failover" in output and "hidden" not in output
 

@@ -491,7 +491,7 @@ async fn links_that_both_members_have_survive_a_rewind() {
     for (name, target) in links {
         for link in [
             scene.data(name),
-            scene.leader.server.options().data_dir.join(name),
+            scene.b.server.options().data_dir.join(name),
         ] {
             std::os::unix::fs::symlink(target, link).unwrap();
         }
