@@ -1137,7 +1137,7 @@ mod tests {
         check(election(), "Start Follow", "CatchingUp");
         let (mut view, now) = election().build();
         view.history
-            .election_begins(now.mono.minus(hosts::CATCH_UP_TIMEOUT));
-        assert_eq!(crate::decide(&view, now).reason, Reason::Acquiring);
+            .election_begins(now.mono.minus(super::hosts::CATCH_UP_TIMEOUT));
+        assert_eq!(crate::decide(&view, now).reason.id(), "Acquiring");
     }
 }

@@ -296,6 +296,7 @@ impl SlotMemory {
 mod tests {
     use super::*;
     use crate::testing::server;
+    use pgherd_types::SlotSettings;
 
     #[test]
     fn a_slot_near_the_limit_is_reported_once() {
@@ -317,7 +318,14 @@ mod tests {
                 slots: vec![slot],
                 ..server(false)
             };
-            memory.observed(Some(&server), settings, Instant::default());
+            memory.observed(
+                Some(&server),
+                &Settings {
+                    slots: settings.clone(),
+                    ..Settings::default()
+                },
+                Instant::default(),
+            );
             memory.holding.contains("x")
         };
         let held = [99, 100, 101, 99, 76, 75, 99, 101].map(|held| reported(Some(held), &settings));
