@@ -89,6 +89,7 @@ def test_synchronous_failover_is_shown_without_data_loss(start_cluster, open_pag
     page.wait("a new leader", lambda: page.leader() not in (None, old.name))
     page.wait("a new synchronous standby", lambda: page.answers()["data_loss"] == ("no", "ok") and page.answers()["health"] == ("no", "warning"))
     wait_failover_summary(page, old)
+    assert "upstream" not in page.card(old) and "replica" not in page.values(".card .badge", "e.textContent")
     page.screenshot("after-synchronous-failover")
     old.kill()
     assert page.script_errors() == []

@@ -26,7 +26,8 @@ function memberCard(member) {
   const hasLostUpstream = summary.members.some((other) => other.name === member.upstream && other.reachable === false);
   const head = element("div", null, "row");
   head.append(element("h3", member.name + (isLocal ? " (this node)" : "")));
-  if (member.role) head.append(element("span", member.role.replace("_", " "), "badge" + (isLeader(member) ? " lead" : "")));
+  // An unreachable member may be a former primary, so only the DCS's record of the leader is shown.
+  if (member.role && (isReachable || isLeader(member))) head.append(element("span", member.role.replace("_", " "), "badge" + (isLeader(member) ? " lead" : "")));
   const list = element("dl");
   const line = (name, value, cls) => {
     if (value === undefined || value === null || value === "") return;
@@ -35,7 +36,7 @@ function memberCard(member) {
   line("state", member.state || "unknown", !isReachable ? "bad" : hasLostUpstream ? "dim" : levelClass(member.level));
   line("site", member.site);
   line("left at", member.departed_at && new Date(member.departed_at).toLocaleTimeString());
-  line("upstream", member.upstream && member.upstream + (hasLostUpstream ? " (unreachable)" : ""), hasLostUpstream ? "bad" : "");
+  if (isReachable) line("upstream", member.upstream && member.upstream + (hasLostUpstream ? " (unreachable)" : ""), hasLostUpstream ? "bad" : "");
   if (!isLeader(member) && isReachable) line("lag", hasLostUpstream ? "unknown" : lagText(member));
   line("timeline", member.timeline);
   line("address", member.host && member.host + ":" + member.port);
