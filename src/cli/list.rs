@@ -5,7 +5,7 @@ use super::members::{members_json, members_table, members_tsv, members_yaml, top
 use super::schedule;
 use super::session::Session;
 use clap::{Args, ValueEnum};
-use pgherd_types::{Cluster, Member};
+use pgherd_types::Cluster;
 use std::time::Duration;
 
 #[derive(Args)]
@@ -117,14 +117,12 @@ pub fn members_text(
     format: Format,
     extended: bool,
 ) -> String {
-    let mut shown = cluster.clone();
-    let is_shown = |member: &Member| site.is_none() || member.doc.site.as_deref() == site;
-    shown.members.retain(|_, member| is_shown(member));
+    let shown = (cluster, site);
     match format {
-        Format::Json => members_json(scope, &shown, extended, &session.footer_lines(cluster)),
-        Format::Tsv => members_tsv(scope, &shown, extended),
-        Format::Yaml => members_yaml(scope, &shown, extended, &session.footer_lines(cluster)),
-        Format::Pretty => session.with_footer(&members_table(scope, &shown, extended), cluster),
+        Format::Json => members_json(scope, shown, extended, &session.footer_lines(cluster)),
+        Format::Tsv => members_tsv(scope, shown, extended),
+        Format::Yaml => members_yaml(scope, shown, extended, &session.footer_lines(cluster)),
+        Format::Pretty => session.with_footer(&members_table(scope, shown, extended), cluster),
     }
 }
 

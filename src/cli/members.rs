@@ -20,6 +20,9 @@ struct Field {
     value: fn(&Row) -> Value,
 }
 
+/// The cluster, and the only site to show. The lag is measured by an upstream in any site.
+pub type Shown<'a> = (&'a Cluster, Option<&'a str>);
+
 struct Row<'a> {
     member: MemberView<'a>,
     doc: &'a MemberDoc,
@@ -229,8 +232,9 @@ fn tag_value(json: &str) -> Value {
     serde_json::from_str(json).unwrap_or_else(|_| json.into())
 }
 
-fn rows<'a>(cluster: &'a Cluster) -> Vec<Row<'a>> {
-    let members = members(cluster, sync_mode(cluster));
+fn rows<'a>((cluster, site): Shown<'a>) -> Vec<Row<'a>> {
+    let mut members = members(cluster, sync_mode(cluster));
+    members.retain(|it| site.is_none() || it.site == site);
     let endpoints = || members.iter().filter_map(|member| member.endpoint.as_ref());
     let hosts: BTreeSet<_> = endpoints().map(|(host, _)| host).collect();
     // Show ports if any is not the default, or if several members share a host.
@@ -273,13 +277,13 @@ fn fields(rows: &[Row], extended: bool) -> Vec<&'static Field> {
         .collect()
 }
 
-pub fn members_table(scope: &str, cluster: &Cluster, extended: bool) -> Table<'static> {
-    table(scope, cluster, &rows(cluster), extended)
+pub fn members_table(scope: &str, shown: Shown, extended: bool) -> Table<'static> {
+    table(scope, shown.0, &rows(shown), extended)
 }
 
 /// A table with each member below the one it replicates from.
 pub fn topology_table(scope: &str, cluster: &Cluster) -> Table<'static> {
-    let mut rows: BTreeMap<_, _> = rows(cluster)
+    let mut rows: BTreeMap<_, _> = rows((cluster, None))
         .into_iter()
         .map(|row| (row.member.name, row))
         .collect();
@@ -488,8 +492,8 @@ fn printable(text: impl ToString) -> String {
 }
 
 /// A header and one line for each member, tab-separated.
-pub fn members_tsv(scope: &str, cluster: &Cluster, extended: bool) -> String {
-    let rows = rows(cluster);
+pub fn members_tsv(scope: &str, shown: Shown, extended: bool) -> String {
+    let rows = rows(shown);
     let fields = fields(&rows, extended);
     let cell = |value: Value| match value {
         tags @ Value::Object(_) => yaml_text::flow(&tags),
@@ -513,13 +517,13 @@ pub fn members_tsv(scope: &str, cluster: &Cluster, extended: bool) -> String {
 }
 
 /// A JSON array on one line. Empty values are omitted.
-pub fn members_json(scope: &str, cluster: &Cluster, extended: bool, footer: &[Note]) -> String {
-    python_json::line(&objects(scope, cluster, extended, footer))
+pub fn members_json(scope: &str, shown: Shown, extended: bool, footer: &[Note]) -> String {
+    python_json::line(&objects(scope, shown, extended, footer))
 }
 
 /// Empty values are omitted.
-pub fn members_yaml(scope: &str, cluster: &Cluster, extended: bool, footer: &[Note]) -> String {
-    yaml_text::block(&objects(scope, cluster, extended, footer))
+pub fn members_yaml(scope: &str, shown: Shown, extended: bool, footer: &[Note]) -> String {
+    yaml_text::block(&objects(scope, shown, extended, footer))
         .trim_end()
         .to_owned()
 }
@@ -541,15 +545,17 @@ impl Note {
 }
 
 /// Every row repeats the notes about the cluster, because tools expect an array of members.
-fn objects(scope: &str, cluster: &Cluster, extended: bool, footer: &[Note]) -> Value {
+fn objects(scope: &str, shown: Shown, extended: bool, footer: &[Note]) -> Value {
+    let rows = rows(shown);
     let notes = Vec::from_iter(footer.iter().map(|note| match &note.0 {
-        Some(name) if cluster.members.contains_key(name) => (Some(name.as_str()), note.1.clone()),
+        Some(name) if rows.iter().any(|it| it.member.name == name.as_str()) => {
+            (Some(name.as_str()), note.1.clone())
+        }
         _ => (
             None,
             Vec::from_iter(note.line().lines().map(str::trim)).join(", "),
         ),
     }));
-    let rows = rows(cluster);
     let fields = fields(&rows, extended);
     let object = |row: &Row| {
         let mut object = Map::from_iter([("Cluster".to_owned(), json!(scope))]);

@@ -358,7 +358,7 @@ impl<'a> Session<'a> {
 
     /// Prints the member table and its footer.
     pub fn print_members(&self, scope: &str, cluster: &Cluster) -> Result<(), Stop> {
-        let table = members::members_table(scope, cluster, false);
+        let table = members::members_table(scope, (cluster, None), false);
         self.console.print(self.with_footer(&table, cluster))
     }
 

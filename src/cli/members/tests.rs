@@ -83,11 +83,11 @@ fn two_member_cluster() {
 | postgresql1 | 127.0.0.1:5433 | Replica | streaming |  5 |   0/40004E8 |   0 |  0/3D004E8 |   3 |
 +-------------+----------------+---------+-----------+----+-------------+-----+------------+-----+";
     assert_eq!(
-        members_table("batman", &cluster, false).to_string(),
+        members_table("batman", (&cluster, None), false).to_string(),
         expected
     );
     assert_eq!(
-        members_json("batman", &cluster, false, &[]),
+        members_json("batman", (&cluster, None), false, &[]),
         concat!(
             r#"[{"Cluster": "batman", "Member": "postgresql0", "Host": "127.0.0.1:5432", "Role": "Leader", "#,
             r#""State": "running", "TL": 5}, {"Cluster": "batman", "Member": "postgresql1", "Host": "127.0.0.1:5433", "#,
@@ -102,12 +102,12 @@ fn virtual_ip_column_appears_only_when_used() {
     let mut with_address = leader("postgresql0", "127.0.0.1:5432");
     with_address.doc.virtual_ips = vec!["10.0.0.10".parse().unwrap(), "fd00::10".parse().unwrap()];
     let others = || standby("postgresql1", "127.0.0.1:5433");
-    let table = members_table("batman", &cluster([others(), with_address]), false);
+    let table = members_table("batman", (&cluster([others(), with_address]), None), false);
     let column = table.columns.iter().map(|column| column.header).next_back();
     assert_eq!(column, Some("Virtual IP"));
     let cells: Vec<_> = table.rows.iter().map(|row| row.last().unwrap()).collect();
     assert_eq!(cells, ["10.0.0.10\nfd00::10", ""]);
-    let table = members_table("batman", &cluster([others()]), true);
+    let table = members_table("batman", (&cluster([others()]), None), true);
     assert!(
         table
             .columns
@@ -151,7 +151,7 @@ fn synchronous_standbys_have_distinct_roles() {
             .into_iter()
             .chain([leader("postgresql0", "127.0.0.1:5432")]);
         let cluster = synchronous(cluster(all), config, "postgresql0", 0, &["PostgreSQL2"]);
-        let list = members_table("x", &cluster, false).rows;
+        let list = members_table("x", (&cluster, None), false).rows;
         let tree = topology_table("x", &cluster).rows;
         let roles = |rows: Vec<Vec<String>>| {
             rows.into_iter()
@@ -249,8 +249,11 @@ fn member_without_positions_and_with_tags() {
 | b      | 10.0.0.2 | Replica | starting |    |     unknown |     |    unknown |     | nofailover: true |
 |        |          |         |          |    |             |     |            |     | zone: 'on'       |
 +--------+----------+---------+----------+----+-------------+-----+------------+-----+------------------+";
-    assert_eq!(members_table("x", &cluster, false).to_string(), expected);
-    let tsv = members_tsv("x", &cluster, false);
+    assert_eq!(
+        members_table("x", (&cluster, None), false).to_string(),
+        expected
+    );
+    let tsv = members_tsv("x", (&cluster, None), false);
     assert_eq!(
         tsv.lines().nth(2).unwrap(),
         "x\tb\t10.0.0.2\tReplica\tstarting\t\tunknown\t\tunknown\t\t{nofailover: true, zone: 'on'}"
@@ -272,9 +275,12 @@ fn no_members_and_extended_columns() {
 | Member | Host | Role | State | TL | Receive LSN | Lag | Replay LSN | Lag |
 +--------+------+------+-------+----+-------------+-----+------------+-----+
 +--------+------+------+-------+----+-------------+-----+------------+-----+";
-    assert_eq!(members_table("demo", &cluster, false).to_string(), expected);
-    assert_eq!(members_json("demo", &cluster, true, &[]), "[]");
-    let headers: Vec<_> = members_table("demo", &cluster, true)
+    assert_eq!(
+        members_table("demo", (&cluster, None), false).to_string(),
+        expected
+    );
+    assert_eq!(members_json("demo", (&cluster, None), true, &[]), "[]");
+    let headers: Vec<_> = members_table("demo", (&cluster, None), true)
         .columns
         .iter()
         .map(|c| c.header)
@@ -373,7 +379,7 @@ fn a_long_reason_is_hidden_in_tables_only() {
         ..MemberDoc::default()
     };
     let cluster = cluster([member("m", "10.0.0.1:5432", doc)]);
-    let table = members_table("x", &cluster, true).to_string();
+    let table = members_table("x", (&cluster, None), true).to_string();
     assert!(
         table.contains("| shared_preload_libraries: a->b ")
             && table.contains("shared_preload_libraries: [hidden - too long]"),
@@ -383,7 +389,7 @@ fn a_long_reason_is_hidden_in_tables_only() {
         "shared_preload_libraries: a->b\\nshared_preload_libraries: {}->b",
         "a".repeat(30)
     );
-    assert!(members_json("x", &cluster, true, &[]).contains(&whole));
+    assert!(members_json("x", (&cluster, None), true, &[]).contains(&whole));
 }
 
 #[test]
@@ -394,7 +400,7 @@ fn old_member_publishes_a_single_position() {
     };
     let json = members_json(
         "x",
-        &cluster([member("m", "10.0.0.1:5432", doc)]),
+        (&cluster([member("m", "10.0.0.1:5432", doc)]), None),
         false,
         &[],
     );
