@@ -384,7 +384,7 @@ fn a_failed_change_is_retried_after_a_postgresql_restart() {
     };
     for started in ["one", "another"] {
         running.postmaster_start_time = started.to_owned();
-        let settings = view.settings.slots.clone();
+        let settings = view.settings.clone();
         view.slots.observed(Some(&running), &settings, now.mono);
         assert_eq!(
             plan(&view, &cluster, &running, now.mono)
