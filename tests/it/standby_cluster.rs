@@ -217,6 +217,35 @@ fn wal_that_the_upstream_cluster_lost_is_rewound() {
     );
 }
 
+#[test]
+fn a_site_that_failed_over_unseen_is_reported_as_diverged() {
+    let near = cluster(2);
+    let old = near.await_complete();
+    let (former, successor) = (&near.nodes[old], &near.nodes[1 - old]);
+    former.sql("CREATE TABLE far (id bigint PRIMARY KEY); INSERT INTO far VALUES (1)");
+    let mut far = Cluster::prepare(1, options());
+    bootstrap_as_standby(&far, former.pg_port);
+    far.nodes[0].start();
+    await_row(&far.nodes[standby_leader(&far)], 1);
+    far.run(0, &["promote-cluster", "--force"]);
+    near.run(0, &["switchover", "--force"]);
+    await_check(successor, "/primary", 200);
+    await_check(&far.nodes[0], "/primary", 200);
+    let timeline = "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)";
+    assert_ne!(successor.sql(timeline), far.nodes[0].sql(timeline));
+
+    configure(
+        &near,
+        json!({"standby_cluster": {"host": "127.0.0.1", "port": far.nodes[0].pg_port}}),
+    );
+    eventually(PATIENCE, "the divergence is reported", || {
+        near.nodes
+            .iter()
+            .any(|it| it.log().contains("diverged"))
+            .then_some(())
+    });
+}
+
 /// Refuses to overwrite a file, as the PostgreSQL manual recommends.
 const ARCHIVE: &str = "
       parameters:

@@ -650,8 +650,8 @@ mod tests {
             replica()
                 .unlocked()
                 .peers(vec![("b", silent()), ("c", barred)]),
-            "Acquire",
-            "Acquiring",
+            "Start Follow",
+            "CatchingUp",
         );
     }
 
@@ -892,7 +892,8 @@ mod tests {
             case.with_view(move |v| v.history.election_begins(Instant::from_millis(lost_ms)))
         };
         check(case(58_001), "Hold", "AwaitingPeerPosition");
-        check(case(58_000), "Acquire", "Acquiring");
+        check(case(58_000), "Start Follow", "CatchingUp");
+        check(case(50_000), "Acquire", "Acquiring");
     }
 
     #[test]
@@ -1121,23 +1122,5 @@ mod tests {
             "Acquire",
             "Acquiring",
         );
-    }
-
-    #[test]
-    fn a_candidate_fetches_the_wal_of_a_nofailover_member_for_a_limited_time() {
-        let ahead = PeerResponse::Status(PeerStatus {
-            priority: 0,
-            ..said(2000)
-        });
-        let election = || {
-            replica()
-                .unlocked()
-                .peers(vec![("b", silent()), ("c", ahead.clone())])
-        };
-        check(election(), "Start Follow", "CatchingUp");
-        let (mut view, now) = election().build();
-        view.history
-            .election_begins(now.mono.minus(super::hosts::CATCH_UP_TIMEOUT));
-        assert_eq!(crate::decide(&view, now).reason.id(), "Acquiring");
     }
 }

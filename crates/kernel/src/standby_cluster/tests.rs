@@ -421,14 +421,14 @@ fn a_promotion_skips_the_timelines_on_which_other_members_followed_the_source() 
         let (mut view, now) = case.build();
         let mut cluster = Cluster::clone(view.cluster.get().unwrap());
         // The member publishes no timeline while it is being rewound.
-        for timeline in [Some(Timeline(3)), None] {
+        for timeline in [Some(Timeline(23)), None] {
             cluster.members.get_mut(&"c".into()).unwrap().doc.timeline = timeline;
             view.read(cluster.clone().into(), now);
         }
         view.settings.standby_cluster = None;
         crate::lineage::timelines::unused_timeline(&view, &cluster, Timeline(1))
     };
-    assert_eq!(next_timeline(standby(replica())), Timeline(4));
+    assert_eq!(next_timeline(standby(replica())), Timeline(24));
     assert_eq!(next_timeline(replica()), Timeline(2));
 }
 
@@ -507,13 +507,21 @@ fn a_promotion_skips_a_timeline_that_a_member_has_replayed_but_not_published() {
     view.apply(Observation::Settings(Settings::default()), now);
     assert_eq!(name_of(&crate::decide(&view, now).role), "Probe");
     let mut status = said(1000);
-    status.timeline = Some(Timeline(2));
-    let (name, response) = ("c".into(), PeerResponse::Status(status));
-    view.peers
-        .responded(now.mono, vec![PeerReport { name, response }]);
-    let timeline = Timeline(3);
-    assert_eq!(
-        crate::decide(&view, now).reason,
-        crate::Reason::ReservingTimeline { timeline }
-    );
+    for replayed in [1, 2] {
+        status.timeline = Some(Timeline(replayed));
+        let (name, response) = ("c".into(), PeerResponse::Status(status.clone()));
+        view.peers
+            .responded(now.mono, vec![PeerReport { name, response }]);
+        let cluster = view.cluster.get().unwrap();
+        assert_eq!(
+            crate::election::after_rollback::unrecorded_timeline(&view, cluster, now.mono),
+            None
+        );
+        assert_eq!(
+            crate::decide(&view, now).reason,
+            crate::Reason::ReservingTimeline {
+                timeline: Timeline(18)
+            }
+        );
+    }
 }
