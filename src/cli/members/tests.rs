@@ -447,3 +447,25 @@ fn the_footer_shows_an_upgrade_and_its_errors() {
         ]
     );
 }
+
+#[test]
+fn the_lag_in_one_site_is_that_which_the_leader_in_another_has_measured() {
+    let (mut primary, mut remote) = (leader("postgresql0", "a:5432"), standby("remote", "b:5432"));
+    remote.doc.site = Some("west".into());
+    let lag = pgherd_types::Lag {
+        bytes: 777 << 20,
+        ..Default::default()
+    };
+    primary.doc.standbys.insert(
+        remote.name.clone(),
+        pgherd_types::StandbyLag {
+            receive: lag,
+            replay: lag,
+        },
+    );
+    let text = members_tsv("demo", (&cluster([primary, remote]), Some("west")), false);
+    assert!(
+        text.contains("\t777") && !text.contains("postgresql0"),
+        "{text}"
+    );
+}
