@@ -110,3 +110,13 @@ def test_commits_resume_after_an_address_change(module_dir: Path, pgherd: Produc
             wait_until("the commit completes", lambda: primary.scalar("SELECT to_regclass('moved')"), 30)
             print(f"\nthe commit waited for {time.monotonic() - start:.1f} s")
         wait_until("the standby has the commit", lambda: standby.scalar("SELECT to_regclass('moved')"))
+
+
+def test_asynchronous_replication_resumes_after_an_address_change(module_dir: Path, pgherd: Product) -> None:
+    with Network() as network, NamedCluster(module_dir / "asynchronous", [pgherd] * 2, {}, network) as cluster:
+        cluster.start()
+        primary = cluster.wait_healthy()
+        (standby,) = cluster.others(primary)
+        cluster.change_address(standby, 60)
+        primary.query("CREATE TABLE moved ()")
+        wait_until("the standby has the commit", lambda: standby.scalar("SELECT to_regclass('moved')"), 30)

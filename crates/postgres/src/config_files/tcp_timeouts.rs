@@ -5,8 +5,8 @@
 //! the member's slot and name. They cannot be shortened as safely, because they also expire while a
 //! process is busy.
 //!
-//! Asynchronous clusters keep the long timeouts: an open connection makes a standby wait for the
-//! fence of a primary whose lock has disappeared early (docs/inside/fencing.md).
+//! An asynchronous standby cluster keeps the long timeouts, because a proxy in front of its source
+//! may reject `options`.
 
 use crate::settings::server_config::ServerConfig;
 use pgherd_sql_client::conninfo;
@@ -35,7 +35,7 @@ pub(crate) fn add(
 ) {
     let is_set = |name: &&str| config.parameters.contains_key(*name) || section.contains_key(*name);
     let interrupts = kept.is_some_and(|text| !text.contains(&KEYWORDS.replace('\'', "''")));
-    let applies = config.is_synchronous
+    let applies = (config.is_synchronous || config.standby_cluster.is_none())
         && major_version >= SINCE
         && !DISABLED_BY.iter().any(is_set)
         && (config.is_strict || !interrupts);
