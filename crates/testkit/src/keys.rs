@@ -127,6 +127,31 @@ impl Keys {
         }
     }
 
+    /// Like `revoke_leases_of`, but the leader key expires, on the shortest lease that etcd grants.
+    /// After a revocation, the other members would wait for `ttl`.
+    pub fn expire_keys_of(&self, member: &str) {
+        let Some(held) = self
+            .get("leader")
+            .filter(|it| it.value == member.as_bytes() && it.lease != 0)
+        else {
+            return self.revoke_leases_of(member);
+        };
+        let (key, lease) = (self.encoded("leader"), self.grant(2));
+        let unchanged =
+            json!({"key": key, "target": "MOD", "mod_revision": held.mod_revision.to_string()});
+        let put = json!({"key": key, "ignore_value": true, "lease": lease.to_string()});
+        self.call(
+            "/v3/kv/txn",
+            &json!({"compare": [unchanged], "success": [{"request_put": put}]}),
+        );
+        self.revoke(held.lease);
+        eventually_blocking(PATIENCE, "the leader key expires", || {
+            self.get("leader")
+                .is_none_or(|it| it.lease != lease)
+                .then_some(())
+        });
+    }
+
     /// The remaining TTL of a lease in seconds; `None` if it has expired.
     pub fn seconds_left(&self, lease: i64) -> Option<i64> {
         let response =

@@ -204,7 +204,7 @@ impl Node {
     /// immediately.
     pub fn kill_node(&mut self) {
         self.kill_processes();
-        self.revoke_lease();
+        self.keys.expire_keys_of(&self.name);
     }
     /// Simulates the loss of the machine by killing the agent, the guard and PostgreSQL. The lease
     /// remains valid.
