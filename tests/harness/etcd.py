@@ -101,7 +101,9 @@ class Etcd:
     def move_leader(self, target: EtcdMember) -> None:
         leader = wait_until("etcd has a leader", self.leader)
         if leader is not target:
-            leader.call("maintenance/transfer-leadership", {"targetID": target.call("maintenance/status", {})["header"]["member_id"]})
+            request = {"targetID": target.call("maintenance/status", {})["header"]["member_id"]}
+            # A member refuses the request if an election has just replaced it.
+            wait_until("etcd's leader accepts the transfer", lambda: (it := self.leader()) and it.call("maintenance/transfer-leadership", request) is not None)
             wait_until(f"{target.name} is etcd's leader", target.is_leader)
 
     def read(self, path: str, body: object) -> Any:
