@@ -290,3 +290,35 @@ fn members_with_self_signed_certificates_connect_and_cannot_be_mistaken_for_each
             .all(|(n, mark)| !was_cloned_since(&cluster.nodes[*n], *mark))
     );
 }
+
+#[test]
+fn a_slow_client_is_disconnected_after_the_configured_time() {
+    use std::io::Read;
+    use std::time::{Duration, Instant};
+    let mut cluster = Cluster::prepare(
+        1,
+        ClusterOptions {
+            https: true,
+            ..options()
+        },
+    );
+    let node = &mut cluster.nodes[0];
+    let timeouts = "restapi:\n  handshake_timeout: 7\n  request_timeout: 8\n";
+    let text = fs::read_to_string(node.config()).expect("read the configuration");
+    fs::write(node.config(), text.replacen("restapi:\n", timeouts, 1))
+        .expect("write the configuration");
+    node.start();
+    node.await_rest_api();
+    let waits = |stream: &mut dyn Read| {
+        let began = Instant::now();
+        let _ = stream.read(&mut [0]);
+        began.elapsed()
+    };
+    let beyond_default = Duration::from_secs(6)..PATIENCE;
+    let mut silent =
+        std::net::TcpStream::connect(("127.0.0.1", node.rest_port)).expect("a connection");
+    silent.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+    assert!(beyond_default.contains(&waits(&mut silent)));
+    let mut encrypted = open(node.rest_port, &node.rest_tls, PATIENCE).expect("a connection");
+    assert!(beyond_default.contains(&waits(&mut encrypted)));
+}
