@@ -241,7 +241,7 @@ fn a_site_that_failed_over_unseen_is_reported_as_diverged() {
     eventually(PATIENCE, "the divergence is reported", || {
         near.nodes
             .iter()
-            .any(|it| it.log().contains("diverged"))
+            .any(|it| it.log().concat().contains("diverged"))
             .then_some(())
     });
 }

@@ -307,7 +307,7 @@ fn a_rejected_value_is_neither_served_nor_logged() {
         text("/patroni"),
         text("/summary"),
         text("/cluster"),
-        node.log(),
+        node.log().join("\n"),
     ] {
         assert!(!shown.contains("s3cret"), "{shown}");
     }

@@ -89,6 +89,7 @@ impl Case {
     fn summary(&self) -> Summary {
         let member = |(name, id): (&str, &str)| ExplainedMember {
             outranked: Some(id == "PeerAhead"),
+            host_defects: None,
             obstacle: None,
             name: name.into(),
             leads: false,

@@ -105,6 +105,7 @@ fn explanation(RequestExplanation { leader_lost, .. }: RequestExplanation) -> Ex
         ],
         members: vec![ExplainedMember {
             outranked: None,
+            host_defects: None,
             obstacle: None,
             name: "pg2".into(),
             leads: false,

@@ -37,6 +37,9 @@ fn full_member() -> MemberDoc {
     MemberDoc {
         backup: None,
         consumer_slots: None,
+        has_foreign_data: false,
+        may_become_primary: false,
+        yields_sync: false,
         ineligible: None,
         commits_wait: false,
         detects_rollback: false,

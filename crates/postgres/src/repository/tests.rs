@@ -18,7 +18,7 @@ pub(super) fn with_repository(test: impl FnOnce(&Postgres, &Repository<'_>)) {
     };
     let control = OperationControl::new(None);
     let repository = Repository {
-        options: &options,
+        options,
         postgres: &server.options,
         work: server.options.backup_dir(),
         control: &control,
