@@ -219,7 +219,7 @@ fn wal_that_the_upstream_cluster_lost_is_rewound() {
 
 #[test]
 fn a_site_that_failed_over_unseen_is_reported_as_diverged() {
-    let near = cluster(2);
+    let mut near = cluster(2);
     let old = near.await_complete();
     let (former, successor) = (&near.nodes[old], &near.nodes[1 - old]);
     former.sql("CREATE TABLE far (id bigint PRIMARY KEY); INSERT INTO far VALUES (1)");
