@@ -681,7 +681,7 @@ fn is_awaited(written: &MemberDoc, doc: &MemberDoc) -> bool {
         || written.failsafe_ack != doc.failsafe_ack
         || written.failsafe_releases != doc.failsafe_releases
         || written.shutting_down != doc.shutting_down
-        || written.may_become_primary != doc.may_become_primary
+        || written.may_be_leader != doc.may_be_leader
         || written.poolers != doc.poolers
         || written.operation != doc.operation
 }

@@ -163,8 +163,8 @@ pub struct MemberDoc {
     pub failsafe_hold: bool,
     /// pgherd extension: the data directory belongs to another cluster.
     pub has_foreign_data: bool,
-    /// pgherd extension: the member has the leader lock, although it shows no running primary.
-    pub may_become_primary: bool,
+    /// pgherd extension: the member may act as the leader, although it shows no running primary.
+    pub may_be_leader: bool,
     /// pgherd extension: the leader should choose another synchronous standby, if there is one.
     pub yields_sync: bool,
     /// pgherd extension: identifies the failsafe acknowledgement that keeps the member out of

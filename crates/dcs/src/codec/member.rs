@@ -132,7 +132,7 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
         heartbeat: document.or_default("pgherd_heartbeat"),
         failsafe_hold: is_true("pgherd_failsafe_hold"),
         has_foreign_data: is_true("pgherd_foreign_data"),
-        may_become_primary: is_true("pgherd_may_become_primary"),
+        may_be_leader: is_true("pgherd_may_be_leader"),
         yields_sync: is_true("pgherd_yields_sync"),
         failsafe_ack: document.or_default("pgherd_failsafe_ack"),
         failsafe_releases: document.or_default("pgherd_failsafe_releases"),
@@ -291,7 +291,7 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
     put("pgherd_challenges", flag(doc.supports_challenges));
     put("pgherd_failsafe_hold", flag(doc.failsafe_hold));
     put("pgherd_foreign_data", flag(doc.has_foreign_data));
-    put("pgherd_may_become_primary", flag(doc.may_become_primary));
+    put("pgherd_may_be_leader", flag(doc.may_be_leader));
     put("pgherd_yields_sync", flag(doc.yields_sync));
     put("pgherd_failsafe_ack", json!(doc.failsafe_ack));
     put(

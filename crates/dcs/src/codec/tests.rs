@@ -38,7 +38,7 @@ fn full_member() -> MemberDoc {
         backup: None,
         consumer_slots: None,
         has_foreign_data: false,
-        may_become_primary: false,
+        may_be_leader: false,
         yields_sync: false,
         ineligible: None,
         commits_wait: false,

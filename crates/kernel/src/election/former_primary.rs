@@ -84,7 +84,7 @@ fn has_stopped(view: &View, cluster: &Cluster, lock: &VanishedLock) -> bool {
                         }: &Member| {
             *own == Some(*lease)
                 && doc.state == ServerPhase::Stopping.as_str()
-                && !doc.may_become_primary
+                && !doc.may_be_leader
         };
         cluster
             .members
@@ -135,7 +135,7 @@ fn has_no_primary(view: &View, cluster: &Cluster) -> bool {
 }
 
 fn is_read_only_or_down(Member { doc, .. }: &Member) -> bool {
-    !doc.may_become_primary
+    !doc.may_be_leader
         && (matches!(doc.role, Some(Role::Replica | Role::StandbyLeader)) || doc.is_down())
 }
 

@@ -1,7 +1,10 @@
 //! This node holds the leader lock and PostgreSQL is running.
 
 use crate::election::race::peers_to_probe;
-use crate::eligibility::conditions::{AWAITING_CONNECTION, cannot_set_sync_standbys};
+use crate::eligibility::conditions::{
+    AWAITING_CONNECTION, cannot_set_sync_standbys, unfenced_primary,
+};
+use crate::eligibility::facts::Facts;
 use crate::leader::{deadline, disk, sites, stale_data, switchover};
 use crate::lineage::timelines::{self, follows_source, unused_timeline};
 use crate::replica::blocked_replay;
@@ -92,6 +95,7 @@ fn failsafe_active(view: &View, now: Instant) -> Reason {
 /// member that has all commits remains eligible.
 pub fn elected(view: &View, cluster: &Cluster, running: &RunningServer, now: Instant) -> Verdict {
     let preparation = stale_data::running(view, cluster, running, now)
+        .or_else(|| unfenced_primary(&Facts::local(view, cluster, None, now)))
         .or_else(|| standby_cluster::leave(view, running, now))
         .or_else(|| blocked_replay::before_promotion(view, running, now))
         .or_else(|| cannot_be_promoted(view, cluster, now));

@@ -307,7 +307,7 @@ impl Reason {
                 left_s,
                 ..
             } => err!(
-                "the cluster has no leader, but this standby is still connected to a primary; \
+                "the cluster has no leader, and its last primary is not known to have stopped; \
                  waiting up to {left_s} s until that primary is fenced, to prevent split-brain"
             ),
             Self::VerifyingWal => err!(

@@ -84,7 +84,7 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         heartbeat: None,
         failsafe_hold: false,
         has_foreign_data: matches!(verdict.reason, crate::Reason::ForeignData { .. }),
-        may_become_primary: may_become_primary(view, now),
+        may_be_leader: may_be_leader(view, now),
         yields_sync: view.slots.copies.yields_since.is_some(),
         failsafe_ack: None,
         failsafe_releases: Default::default(),
@@ -134,16 +134,19 @@ fn supports_early_failover(running: Option<&RunningServer>) -> bool {
     running.is_none_or(|running| running.sync.waits_for_standbys() && version_fits(running))
 }
 
-/// If the leader key is deleted during a promotion or a restart, the other members must not take
+/// If the leader key is deleted during a promotion or a shutdown, the other members must not take
 /// this member's role or state as evidence that it accepts no writes.
-fn may_become_primary(view: &View, now: Instant) -> bool {
+fn may_be_leader(view: &View, now: Instant) -> bool {
     let operation = view.operation.as_ref().map(|it| &it.operation);
     let has_begun = matches!(
         operation,
         Some(Operation::Promote { .. } | Operation::StartPrimary)
     );
-    (has_begun || view.lock(now) != LeaderLock::NotHeld)
-        && view.settings.standby_cluster.is_none()
+    let may_still_write = !view.leadership.has_released()
+        && view.postgres.get().is_some_and(|it| {
+            it.server != Server::Stopped && it.control().is_some_and(|it| !it.standby_signal)
+        });
+    (has_begun || may_still_write || view.lock(now) != LeaderLock::NotHeld)
         && (role(view, now), phase(view)) != (Role::Primary, ServerPhase::Running)
 }
 

@@ -87,6 +87,8 @@ impl LeaderLease {
         let lock = cluster.leader.as_ref();
         let lock = lock.and_then(|key| Some((&key.name, key.lease?)));
         self.0 = match (core::mem::take(&mut self.0), lock) {
+            // A delayed request may acquire the lock during the wait.
+            (state @ State::Vanished(_), Some((holder, _))) if holder == me => state,
             (_, Some((holder, _))) if holder == me => State::Clear,
             (State::Held(watched), Some((holder, lease))) if watched.holder == *holder => {
                 State::Held(Watched { lease, ..watched })

@@ -26,7 +26,9 @@ impl View {
         self.dcs_responded(now);
         self.leadership.acquired();
         self.outages.term_began(now);
-        self.leader_lease.clear();
+        if self.leader_lease.vanished().is_none() {
+            self.leader_lease.clear();
+        }
         self.note_election();
         self.sync.refused = false;
         self.unmanaged = None;

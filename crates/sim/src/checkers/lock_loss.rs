@@ -95,12 +95,10 @@ impl LockEvidence {
         ];
         let member = self.holder.as_ref().and_then(|it| cluster.members.get(it));
         was_handed_over
-            || member
-                .filter(|it| !it.doc.may_become_primary)
-                .is_some_and(|it| {
-                    it.doc.role == Some(Role::Replica)
-                        || down.iter().any(|phase| it.doc.state == phase.as_str())
-                })
+            || member.filter(|it| !it.doc.may_be_leader).is_some_and(|it| {
+                it.doc.role == Some(Role::Replica)
+                    || down.iter().any(|phase| it.doc.state == phase.as_str())
+            })
     }
 
     /// The lock disappeared before its lease could expire.

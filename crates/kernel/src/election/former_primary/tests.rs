@@ -203,12 +203,12 @@ fn a_promoting_leader_is_not_taken_for_a_standby() {
     standby.reads(|cluster| {
         cluster.leader = None;
         let doc = &mut leaders_key(cluster).doc;
-        (doc.role, doc.may_become_primary) = (Some(Role::Replica), true);
+        (doc.role, doc.may_be_leader) = (Some(Role::Replica), true);
     });
     assert!(standby.awaits_fence());
     assert!(
         !standby
-            .reads(|it| leaders_key(it).doc.may_become_primary = false)
+            .reads(|it| leaders_key(it).doc.may_be_leader = false)
             .awaits_fence()
     );
 }
@@ -324,4 +324,15 @@ fn a_restarted_standby_waits_for_a_primary_that_is_about_to_accept_writes() {
     assert!(waits(Role::Primary, "restarting"));
     assert!(waits(Role::Promoted, "running"));
     assert!(!waits(Role::Primary, "stopped"));
+}
+
+#[test]
+fn a_delayed_acquisition_does_not_end_the_wait() {
+    let mut standby = Standby::with_remaining(25);
+    standby
+        .reads(lease_ends)
+        .reads(|it| it.leader = replica().locked().cluster.leader);
+    let (mut leader, now) = replica().locked().build();
+    leader.leader_lease = standby.view.leader_lease;
+    assert_eq!(decide(&leader, now).reason.id(), "AwaitingFence");
 }
