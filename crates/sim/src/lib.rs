@@ -23,7 +23,7 @@ pub mod disks;
 pub mod disturbances;
 pub mod early;
 pub mod etcd;
-pub mod expected_failures;
+
 pub mod explore;
 pub mod faults;
 pub mod foreign_receiver;

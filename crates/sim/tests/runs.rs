@@ -9,7 +9,7 @@ use pgherd_sim::faults::Fault;
 use pgherd_sim::operations::workload;
 use pgherd_sim::scenario::Setup;
 use pgherd_sim::store::Store;
-use pgherd_sim::{expected_failures, mutants, new_connections, scenario_file};
+use pgherd_sim::{mutants, new_connections, scenario_file};
 use std::path::{Path, PathBuf};
 
 fn scenarios() -> PathBuf {
@@ -250,20 +250,6 @@ fn regression_seeds_pass() {
         count += 1;
     }
     assert!(count > 0);
-}
-
-#[test]
-fn expected_failures_still_occur() {
-    for expected in expected_failures::ALL {
-        let (store, seed) = (expected.store, expected.seed);
-        let failure = run(Setup::draw(seed).on(store), false).failure;
-        let failure = failure.unwrap_or_else(|| panic!("now passes: {expected:?}"));
-        assert!(
-            expected_failures::find(store, seed, &failure).is_some(),
-            "{failure}"
-        );
-        assert!(expected_failures::find(store, seed, "at 1.000 s: S1: split-brain").is_none());
-    }
 }
 
 #[test]

@@ -10,7 +10,7 @@
 //! `--workload` adds the workload to every random run.
 
 use pgherd_sim::checkers::exemptions::Baseline;
-use pgherd_sim::expected_failures;
+
 use pgherd_sim::explore::{Summary, explore_on_all_cores, never_happened, run};
 use pgherd_sim::mutants::{self, InjectedBug};
 use pgherd_sim::operations::workload;
@@ -99,20 +99,11 @@ fn main() {
         number("--seeds").unwrap_or(1000),
     );
     let began = std::time::Instant::now();
-    let mut summary = explore_on_all_cores(
+    let summary = explore_on_all_cores(
         from..from + seeds,
-        number("--failures").unwrap_or(5) as usize + expected_failures::ALL.len(),
+        number("--failures").unwrap_or(5) as usize,
         setup,
     );
-    if !operations && !is_focused {
-        summary.failures.retain(|(seed, failure)| {
-            let expected = expected_failures::find(store, *seed, failure);
-            if let Some(expected) = expected {
-                println!("expected failure of seed {seed}: {}", expected.cause);
-            }
-            expected.is_none()
-        });
-    }
     print(&summary, began.elapsed());
     let missing = if operations && seeds >= OPERATIONS_COVERAGE_MIN_SEEDS {
         summary.missing(workload::must_happen())
