@@ -298,11 +298,13 @@ fn a_rejected_value_is_neither_served_nor_logged() {
     });
     fs::write(
         node.data_dir().join("postgresql.auto.conf"),
-        "timezone = 's3cret'\n",
+        "temp_buffers = 's3cret'\n",
     )
     .expect("write the file");
-    node.signal_agent(Signal::HUP);
-    await_condition(node, "postgres_file_invalid");
+    node.kill_postgres();
+    eventually(PATIENCE, "the failed start is reported", || {
+        node.log().concat().contains("temp_buffers").then_some(())
+    });
     for shown in [
         text("/patroni"),
         text("/summary"),
