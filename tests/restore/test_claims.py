@@ -157,3 +157,13 @@ def test_wal_that_was_expired_on_purpose_is_no_gap(scratch_dir: Path, pgherd: Pr
         cluster.run("backup", "--full")
         assert len(node.full_backups()) == 2 and not any(map(cluster.is_archived, segments))
         assert not node.problems()
+
+
+def test_a_switchover_during_the_expiry_does_not_fail_the_backup(cluster: BackupCluster) -> None:
+    former = cluster.leader()
+    former.binaries.hold("expire")
+    with cluster.background("backup"):
+        wait_until("the expiry has begun", (former.home / "held-expire").exists)
+        cluster.switch_over()
+        wait_until("the expiry is cancelled", lambda: "expiry of old backups was interrupted" in former.log())
+    assert "the backup has failed" not in former.log()

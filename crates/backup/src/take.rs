@@ -44,26 +44,33 @@ pub fn take(
         }
         taken => taken?,
     };
-    // An incremental backup may have skipped the damaged files.
-    if let Some(latest) = repository
-        .catalog_of(None)?
-        .backups
-        .pop()
-        .filter(|it| it.is_damaged || it.kind == BackupKind::Full)
+    let expires = repository.options.value("backup", "expire-auto").as_deref() != Some("n");
+    let expiry = if expires { expiry } else { Expiry::None };
+    match record_damage(server, &repository)
+        .and_then(|()| expire::run(&repository, expiry, timeline))
     {
-        let damage = latest.is_damaged.then(|| {
-            err!(
-                "the backup {} has found damaged pages on {}",
-                latest.label,
-                server.options.name
-            )
-        });
-        RecordedFailure::Checksums.set(&server.options, damage.as_ref())?;
+        Ok(_) => Ok(repository.take_warnings()),
+        Err(OperationError::Cancelled) => Ok(vec![err!(
+            "the expiry of old backups was interrupted; the next backup repeats it"
+        )]),
+        Err(cause) => Err(cause),
     }
-    if repository.options.value("backup", "expire-auto").as_deref() != Some("n") {
-        expire::run(&repository, expiry, timeline)?;
+}
+
+/// A clean incremental backup proves nothing, because it may have skipped the damaged files.
+fn record_damage(server: &Postgres, repository: &Repository<'_>) -> Outcome<()> {
+    let (options, member) = (&server.options, &server.options.name);
+    match repository.catalog_of(None)?.backups.last() {
+        Some(it) if it.is_damaged => {
+            let damage = err!(
+                "the backup {} has found damaged pages on {member}",
+                it.label
+            );
+            RecordedFailure::Checksums.set(options, Some(&damage))
+        }
+        Some(it) if it.kind == BackupKind::Full => RecordedFailure::Checksums.set(options, None),
+        _ => Ok(()),
     }
-    Ok(repository.take_warnings())
 }
 
 /// Returns once all WAL up to now is in the repository.
