@@ -18,6 +18,7 @@ def test_a_dropped_table_returns_on_every_member(cluster: BackupCluster) -> None
         output = cluster.run(*accident.command)
         assert has_line(output, "discards", "commits since"), output
         assert cluster.wait_restored().has_table("accounts")
+        assert "rejects pgherd's connections" not in cluster.leader().log()
         assert not cluster.kept().postgres_pids()
         cluster.run(*FINISH)
         cluster.wait_settled(OLD)

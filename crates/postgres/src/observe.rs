@@ -267,7 +267,9 @@ impl Observer {
         let was_refused = matches!(state, Server::Unresponsive(_)) && !error.is_timeout();
         if was_refused && accept::responds(&server.options.data_dir).await {
             let refuses = refusal::message(&error, &server.current());
-            self.log_refusal(Some(&refuses));
+            if !server.findings.is_private.load(Ordering::Relaxed) {
+                self.log_refusal(Some(&refuses));
+            }
             // The error may concern only the monitoring query.
             let is_broken = refusal::is_system_error(&error)
                 && queries::open_new(server)

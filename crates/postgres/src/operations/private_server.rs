@@ -16,6 +16,7 @@ use pgherd_state_file::names;
 use pgherd_types::{bail, log_error};
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
@@ -123,6 +124,7 @@ impl<'a> PrivateServer<'a> {
         ];
         all.extend(overrides);
         let [hba, _] = files;
+        server.findings.is_private.store(true, Ordering::Relaxed);
         let private = Self {
             server,
             dir: dir.to_owned(),
@@ -176,5 +178,9 @@ impl Drop for PrivateServer<'_> {
         }
         let _ = files::remove(&self.hba);
         let _ = files::remove(&self.hba.with_file_name(names::PRIVATE_IDENT));
+        self.server
+            .findings
+            .is_private
+            .store(false, Ordering::Relaxed);
     }
 }

@@ -24,6 +24,8 @@ pub(crate) struct Findings {
     pub last_replayed: LastReplayed,
     /// Set while that verification advances, and cleared by the next observation.
     pub has_verified_wal: AtomicBool,
+    /// A private server is running, which rejects the monitoring connection on purpose.
+    pub is_private: AtomicBool,
     /// Shared by a start and the observations, which must agree that it has completed.
     pub warm_wal_end: WarmWalEnd,
     /// Operations must not wait for a session while this is set.
