@@ -7,9 +7,10 @@ use super::session::{Connection, Session};
 use super::table::{Align, Column, Table};
 use super::{python_json, schedule, yaml_text};
 use clap::Args;
-use pgherd_node_config::DatabaseCredentials;
+use pgherd_agent::wire::postgres_options;
+use pgherd_node_config::NodeSettings;
 use pgherd_node_config::encoding::text_of;
-use pgherd_postgres::os_user;
+use pgherd_postgres::{cached_config, os_user};
 use pgherd_sql_client::client::{ClientConnection, ClientLogin, ValueKind};
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Cluster, Error, Member, bail, err};
@@ -120,9 +121,7 @@ pub async fn query(session: &Session<'_>, arguments: &QueryArguments) -> Outcome
         session.scope(arguments.cluster.as_ref())?,
         arguments.repeat.pause()?,
     );
-    let superuser = session
-        .local_member(&scope)
-        .map(|it| it.postgresql.superuser);
+    let local = session.local_member(&scope);
     loop {
         let cluster = session.cluster(&scope).await?;
         let result = match connect(
@@ -130,7 +129,7 @@ pub async fn query(session: &Session<'_>, arguments: &QueryArguments) -> Outcome
             arguments,
             &cluster,
             password.as_ref(),
-            superuser.as_ref(),
+            local.as_ref(),
         )
         .await
         {
@@ -179,7 +178,7 @@ async fn connect(
     arguments: &QueryArguments,
     cluster: &Cluster,
     password: Option<&String>,
-    superuser: Option<&DatabaseCredentials>,
+    local: Option<&NodeSettings>,
 ) -> Result<ClientConnection, QueryResult> {
     let role = arguments.role.unwrap_or(RoleFilter::Leader);
     let is_wanted = |member: &&Member| match &arguments.member {
@@ -201,7 +200,7 @@ async fn connect(
             keywords: BTreeMap::new(),
         };
         // A password from the prompt, the environment or the password file takes precedence.
-        if let Some(superuser) = superuser
+        if let Some(superuser) = local.map(|it| &it.postgresql.superuser)
             && user.is_none_or(|user| user == superuser.username)
             && login
                 .known_password(&host, port)
@@ -213,6 +212,15 @@ async fn connect(
             login
                 .keywords
                 .extend(keywords.map(|(name, value)| ((*name).to_owned(), value.clone())));
+        }
+        let is_chosen = ["PGSSLMODE", "PGSSLROOTCERT"]
+            .iter()
+            .any(|it| given_or_variable(session, None, it).is_some());
+        if let Some(options) = local
+            .map(postgres_options)
+            .filter(|it| !is_chosen && it.ca_file().exists())
+        {
+            options.add_verification(&cached_config(&options), &mut login.keywords);
         }
         // Query the server for its role, because the role recorded in the DCS may be stale.
         let connected = ClientConnection::open(&host, port, &login).await;

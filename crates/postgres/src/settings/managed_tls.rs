@@ -41,7 +41,7 @@ impl ServerConfig {
 }
 
 impl PostgresOptions {
-    pub(crate) fn ca_file(&self) -> PathBuf {
+    pub fn ca_file(&self) -> PathBuf {
         self.state_dir().join(names::TLS_CA)
     }
 
