@@ -218,7 +218,7 @@ fn wal_that_the_upstream_cluster_lost_is_rewound() {
 }
 
 #[test]
-fn a_site_that_failed_over_unseen_is_reported_as_diverged() {
+fn a_site_that_failed_over_unseen_does_not_replay_the_wal_of_the_promoted_one() {
     let mut near = cluster(2);
     let old = near.await_complete();
     let (former, successor) = (&near.nodes[old], &near.nodes[1 - old]);
@@ -241,7 +241,11 @@ fn a_site_that_failed_over_unseen_is_reported_as_diverged() {
     eventually(PATIENCE, "the divergence is reported", || {
         near.nodes
             .iter()
-            .any(|it| it.log().concat().contains("diverged"))
+            .any(|it| {
+                it.log()
+                    .concat()
+                    .contains("timeline 2 is not in this server's history")
+            })
             .then_some(())
     });
 }

@@ -17,9 +17,8 @@
 //! - An invalid `standby_cluster` section is ignored, so that a typo cannot promote or demote a
 //!   cluster.
 //!
-//! Timeline IDs are unique only within one cluster. If both clusters have been promoted
-//! independently, a member that moves between them is recognized as diverged only if the other
-//! cluster is on a higher timeline.
+//! A promotion skips the timeline IDs that the source may have used (`lineage`). PostgreSQL
+//! then refuses to stream to a member on one of them.
 
 use crate::leader::switchover;
 use crate::lineage::divergence;
