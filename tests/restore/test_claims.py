@@ -162,8 +162,8 @@ def test_wal_that_was_expired_on_purpose_is_no_gap(scratch_dir: Path, pgherd: Pr
 def test_a_switchover_during_the_expiry_does_not_fail_the_backup(cluster: BackupCluster) -> None:
     former = cluster.leader()
     former.binaries.hold("expire")
-    with cluster.background("backup"):
-        wait_until("the expiry has begun", (former.home / "held-expire").exists)
-        cluster.switch_over()
-        wait_until("the expiry is cancelled", lambda: "expiry of old backups was interrupted" in former.log())
+    former.rest.request("POST", "/backup", {"kind": "full"}).expect(202)
+    former.binaries.wait_until_held("expire")
+    cluster.switch_over()
+    wait_until("the expiry is cancelled", lambda: "expiry of old backups was interrupted" in former.log())
     assert "the backup has failed" not in former.log()

@@ -137,7 +137,7 @@ def test_a_clone_can_be_compressed_on_the_server(pair: UpgradeCluster) -> None:
     (standby,) = pair.others(primary)
     primary.query("ALTER SYSTEM SET log_replication_commands = on")
     primary.query("SELECT pg_reload_conf()")
-    standby.overrides = {"postgresql": {"basebackup": [{"compress": "server-gzip"}]}}
+    standby.overrides = {"postgresql": {"basebackup": [*pair.node_config(standby)["postgresql"]["basebackup"], {"compress": "server-gzip"}]}}
     standby.restart_agent()
     pair.wait_settled(OLD)
     pair.run("reinit", pair.scope, standby.name, "--force", "--wait")
