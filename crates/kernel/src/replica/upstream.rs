@@ -56,17 +56,8 @@ fn is_standby_of(view: &View, cluster: &Cluster, source: &Member, leader: &Membe
         leader.doc.role == Some(Role::Primary) && leader.doc.timeline >= latest;
     let standby = view.serving();
     let is_attached = standby.is_some_and(|standby| standby.upstream == source.doc.endpoint());
-    // A source that is stuck on an older timeline has nothing to send.
-    let is_behind = |ours: &RunningServer| {
-        !ours.streaming
-            && !source.doc.is_streaming()
-            && source.doc.timeline.is_some()
-            && source.doc.timeline < ours.timeline
-    };
     (leader_is_promoted && source.doc.timeline >= latest)
-        || (is_attached
-            && !standby.is_some_and(is_behind)
-            && view.history.previous_leader() != Some(&source.name))
+        || (is_attached && view.history.previous_leader() != Some(&source.name))
 }
 
 /// Is this member temporarily bypassed in favor of the leader?

@@ -130,7 +130,12 @@ impl Finder<'_> {
             Some(from) if from == me.as_str() => true,
             Some(from) => {
                 let source = self.cluster.members.get(&from.into());
-                self.is_default_upstream && !source.is_some_and(can_cascade)
+                // The member does not move to a source that is stuck on an older timeline.
+                let is_behind = |it: &Member| {
+                    it.doc.timeline.is_some() && it.doc.timeline < member.doc.timeline
+                };
+                self.is_default_upstream
+                    && source.is_none_or(|it| !can_cascade(it) || is_behind(it))
             }
             None => self.is_default_upstream,
         }
