@@ -137,6 +137,7 @@ def test_settings_work_or_are_reported(scratch_dir: Path, pgherd: Product) -> No
         assert "repo1-host needs pgBackRest 2.55" in cluster.cli("doctor").stdout
 
 
+@pytest.mark.smoke
 def test_verify_removes_the_copy_of_a_killed_run(single: BackupCluster) -> None:
     (node,), scratch = single.nodes, make_directory(single.home / "scratch")
     arguments = ["backup", "verify", "--scratch", str(scratch)]
@@ -153,9 +154,11 @@ def test_wal_that_was_expired_on_purpose_is_no_gap(scratch_dir: Path, pgherd: Pr
     cluster.backup["options"] = {"repo1-retention-archive": 1}
     with cluster:
         node = cluster.bootstrap()
-        segments = [node.write_segment() for _ in range(2)]
+        # The primary would archive a segment again that is still in pg_wal.
+        segments = [node.write_segment() for _ in range(12)]
+        wait_until("the segments are archived", lambda: all(map(cluster.is_archived, segments)))
         cluster.run("backup", "--full")
-        assert len(node.full_backups()) == 2 and not any(map(cluster.is_archived, segments))
+        assert len(node.full_backups()) == 2 and not cluster.is_archived(segments[1])
         assert not node.problems()
 
 

@@ -122,6 +122,7 @@ def assert_reinit_fails(cluster: UpgradeCluster, standby: UpgradeNode, *other_fi
     assert result.returncode != 0, result.stdout
 
 
+@pytest.mark.smoke
 def test_reinit_keeps_a_volume_on_pg_wal_in_place(pair: UpgradeCluster) -> None:
     (standby,) = pair.others(pair.leader())
     with volume_on_pg_wal(pair, standby) as wal:
