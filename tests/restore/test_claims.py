@@ -170,3 +170,10 @@ def test_a_switchover_during_the_expiry_does_not_fail_the_backup(cluster: Backup
     cluster.switch_over()
     wait_until("the expiry is cancelled", lambda: "expiry of old backups was interrupted" in former.log())
     assert "the backup has failed" not in former.log()
+
+
+def test_a_demoted_cluster_archives_its_last_segment(single: BackupCluster) -> None:
+    (node,) = single.nodes
+    single.run("demote-cluster", "--restore-command", "false", "--force")
+    wait_until("the node is the standby leader", lambda: node.rest.healthy("/standby-leader"))
+    assert single.is_archived(node.scalar("SELECT redo_wal_file FROM pg_control_checkpoint()"))

@@ -82,7 +82,13 @@ pub(crate) fn archive_last(server: &Postgres, control: &OperationControl) -> Out
         file.text("Latest checkpoint's REDO WAL file")
             .map(str::to_owned)
     })?;
-    match archive_one(server, &command, &last, FILE_TIMEOUT, control) {
+    // An asynchronous command archives only the files that are marked as ready.
+    let (dir, run_as) = (&server.options.data_dir, server.options.run_as);
+    let mark = dir.join(format!("pg_wal/archive_status/{last}.ready"));
+    let archived = write_server_file(dir, &mark, "", run_as)
+        .and_then(|()| archive_one(server, &command, &last, FILE_TIMEOUT, control));
+    files::remove(&mark)?;
+    match archived {
         Err(OperationError::Failed(cause)) => {
             log_error!(
                 "could not archive WAL file {last}, which contains the shutdown checkpoint: \
