@@ -154,10 +154,17 @@ pub fn lost_wal(it: &Facts) -> Option<Verdict> {
 
 /// The lag exceeds `maximum_lag_on_failover`, except in a synchronous election.
 pub fn lag(it: &Facts) -> Option<Verdict> {
+    let streams_from_source = |(view, _): (&View, _)| {
+        view.serving()
+            .zip(view.remote())
+            .is_some_and(|(server, source)| server.streaming && server.follows(&source))
+    };
     let (lag_bytes, limit_bytes) = match it.received {
         Received::Anything => return None,
         // The winner has every acknowledged commit, however large its lag.
         Received::Electable(_) if it.has_ballot() => return None,
+        // In a standby cluster, the published position may be on a timeline that was rewound.
+        Received::Electable(_) if it.local.is_some_and(streams_from_source) => return None,
         Received::UpTo(needed) => (needed.ahead_of(it.position), 0),
         Received::CloseTo(leader) | Received::Electable(leader) => {
             let padding = it.cluster.status.padding;

@@ -525,3 +525,15 @@ fn a_promotion_skips_a_timeline_that_a_member_has_replayed_but_not_published() {
         );
     }
 }
+
+#[test]
+fn lag_does_not_bar_a_member_that_streams_from_the_source() {
+    for (streams, reason) in [(true, "AskingPeers"), (false, "LagTooLarge")] {
+        let case = standby(replica().unlocked()).with_cluster(|it| it.status.optime = Lsn(1 << 30));
+        let source = case.view.remote().unwrap();
+        let case = case.with_server(|it| {
+            (it.streaming, it.upstream) = (streams, Some((source.host, source.port)))
+        });
+        check(case, "Probe", reason);
+    }
+}
