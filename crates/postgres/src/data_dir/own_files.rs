@@ -261,9 +261,19 @@ pub(crate) fn save_for_rewind(server: &Postgres) -> Outcome<()> {
     Ok(())
 }
 
-/// Like `restore`. A directory in the place of a saved link contains only copies.
+/// Like `restore`, for the links that `save_for_rewind` has replaced too.
 pub(crate) fn restore_after_rewind(server: &Postgres) -> Outcome<()> {
+    restore_links(server)?;
+    restore(server)
+}
+
+/// A directory in the place of a saved link contains only copies, which may fill the disk.
+pub(crate) fn restore_links(server: &Postgres) -> Outcome<()> {
     let dir = server.real_data_dir();
+    // A link would make an empty data directory look used.
+    if major_version(&dir).is_none() {
+        return Ok(());
+    }
     for link in saved_links(server)?
         .iter()
         .filter(|it| !is_behind_link(&dir, it))
@@ -275,7 +285,7 @@ pub(crate) fn restore_after_rewind(server: &Postgres) -> Outcome<()> {
         make_parents(&place, server.options.run_as)?;
         move_file(server, &saved_dir(server).join(link), &place)?;
     }
-    restore(server)
+    Ok(())
 }
 
 /// Returns the saved files, if any, to the data directory.

@@ -86,6 +86,7 @@ async fn create(
 ) -> Outcome<()> {
     require_replaceable(server, replace)?;
     own_files::keep_changed_credentials(server)?;
+    own_files::restore_links(server)?;
     interrupted::clear_staging(server)?;
     // After a major upgrade, the source has another version than `bin_dir` or the old data.
     let version = match from {

@@ -100,7 +100,11 @@ fn needs_reinitialization(server: &Postgres, cause: &str) -> OperationError {
 /// The error for a failed rewind. The marker is removed only if the data directory is known to be
 /// unchanged.
 fn unfinished(server: &Postgres, error: OperationError) -> OperationError {
-    match (rewind_marker::settle(server), error) {
+    let settled = rewind_marker::settle(server);
+    if let Err(cause) = own_files::restore_links(server) {
+        log::warn!("could not restore the symbolic links of the data directory yet: {cause}");
+    }
+    match (settled, error) {
         (Ok(true), error) => own_files::restore_after_rewind(server)
             .err()
             .unwrap_or(error),
