@@ -74,8 +74,6 @@ pub const KILLED_DATABASES: Pattern = Pattern("killed-databases-<pooler>");
 pub const POSTGRES_LOG: &str = "postgres.log";
 /// The previous part of `postgres.log`.
 pub const OLD_POSTGRES_LOG: &str = "postgres.log.1";
-/// The lock file of a dead server while it is being removed.
-pub const STALE_PID_FILE: &str = "postmaster.pid.left";
 /// Exists until a promotion has finished.
 pub const PROMOTING: &str = "promoting";
 /// The value that pgherd has set for this parameter.

@@ -17,11 +17,12 @@ use crate::server::file_modes::write_server_file;
 use crate::server::{Postgres, files};
 use parking_lot::{Mutex, MutexGuard};
 use pgherd_postmaster::{Alive, alive, belongs_to, find_postmaster};
-use pgherd_state_file::names;
 use pgherd_types::log_warning;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+
+const TEMPORARY_FILE: &str = "postmaster.pid.pgherd";
 
 /// Orders the requests to take PostgreSQL's lock with the agent's exit. The last decision of an
 /// exiting leader makes such a request, which may be executed after the shutdown is complete.
@@ -103,7 +104,7 @@ pub fn close_directory(server: &Postgres) -> Outcome<Option<i32>> {
     // The file is linked to its place only when it is complete: PostgreSQL reads an empty lock file
     // as that of a starting server. A link cannot cross file systems, and the data directory may be
     // a mount point.
-    let ours = dir.join("postmaster.pid.pgherd");
+    let ours = dir.join(TEMPORARY_FILE);
     server
         .state
         .write(&ours, &format!("{}\n{}\n", own_pid(), dir.display()))?;
@@ -137,7 +138,7 @@ fn remove_stale(server: &Postgres, path: &Path) -> io::Result<Option<i32>> {
     if belongs_to(pid.abs(), &server.options.data_dir) {
         return Ok(Some(pid));
     }
-    let renamed = server.state.path().join(names::STALE_PID_FILE);
+    let renamed = path.with_file_name(TEMPORARY_FILE);
     fs::rename(path, &renamed)?;
     let new_owner = pid_in(&renamed).filter(|pid_now| *pid_now != pid);
     if new_owner.is_some() {
