@@ -79,12 +79,10 @@ fn has_stopped(view: &View, cluster: &Cluster, lock: &VanishedLock) -> bool {
     }
     let holder_has_stopped = lock.holder.as_ref().is_none_or(|(name, lease)| {
         // The lock is released only after the last commit, which may be before the shutdown ends.
-        let released = |Member {
-                            doc, lease: own, ..
-                        }: &Member| {
-            *own == Some(*lease)
-                && doc.state == ServerPhase::Stopping.as_str()
-                && !doc.may_be_leader
+        let released = |it: &Member| {
+            it.lease == Some(*lease)
+                && it.doc.state == ServerPhase::Stopping.as_str()
+                && !it.doc.may_be_leader
         };
         cluster
             .members
