@@ -35,7 +35,7 @@
 //! RestoredTimelineIgnored   T2, T3       data from before a restore is treated as current
 //! SiteIgnored               S13, L3      synchronous standbys are chosen regardless of sites
 //! HeartbeatIgnored          S10          on Consul, the lock is free once the session has ended
-//! RenewalWithoutResumption  S1, S2       on ZooKeeper, only a follower confirms a renewal
+//! RenewalWithoutResumption  S10          on ZooKeeper, only a follower confirms a renewal
 //! AcquireNotConditional     S10, S2      an acquire replaces a record that it has not timed
 //! SecondStepSkipped         S11          on Kubernetes, an acquire leaves the sync object alone
 //! TakeoverRecordIgnored     S5, S3       on Kubernetes, only the leader object names the leader

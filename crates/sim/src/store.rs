@@ -210,16 +210,32 @@ impl World {
         reply
     }
 
+    fn relies_on_lock(&self, holder: usize) -> bool {
+        self.nodes[holder].recorded.is_some_and(|grant| {
+            self.etcd.leader_on(grant.lease)
+                && self.local(holder) < LeaseView::default().stop_at(&grant)
+        })
+    }
+
+    /// S10 on ZooKeeper. A pgherd member would wait for the fence, but a Patroni member would not.
+    pub fn check_session_may_expire(&mut self, session: i64) {
+        if self.setup.store == Store::ZooKeeper
+            && self.etcd.leader_on(LeaseId::new(session))
+            && let Some(holder) = self.etcd.leader().filter(|it| self.relies_on_lock(*it))
+        {
+            self.fail(format!(
+                "S10: the session of n{} expires before its fence deadline",
+                holder + 1
+            ));
+        }
+    }
+
     /// S10: no member replaces a record while its holder may rely on the lease.
     fn check_holder_has_stopped_relying(&mut self, n: usize) {
         let Some(holder) = self.etcd.leader().filter(|holder| *holder != n) else {
             return;
         };
-        let relies = self.nodes[holder].recorded.is_some_and(|grant| {
-            self.etcd.leader_on(grant.lease)
-                && self.local(holder) < LeaseView::default().stop_at(&grant)
-        });
-        if relies {
+        if self.relies_on_lock(holder) {
             self.fail(format!(
                 "S10: n{} takes the leader lock of n{} before its fence deadline",
                 n + 1,

@@ -831,6 +831,7 @@ impl World {
         if refreshed || self.etcd.frozen_until > self.now {
             return self.lease_check(lease);
         }
+        self.check_session_may_expire(lease);
         self.trace.count("happened:lease expired");
         self.end_lease(lease);
         let lock_expired = self.etcd.leader_gone;
