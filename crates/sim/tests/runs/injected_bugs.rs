@@ -11,7 +11,7 @@ const SEEDS_FILE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/tests/runs/detecting_seeds.txt"
 );
-const SEARCHED_SEEDS: u64 = 3000;
+const SEARCHED_SEEDS: u64 = 6000;
 
 fn stored_seed(name: &str) -> Option<u64> {
     let text = std::fs::read_to_string(SEEDS_FILE).unwrap();
