@@ -137,7 +137,7 @@ impl Exemption {
             Self::NotInFailsafeKey => [0, 0, 3, 0, 0],
             Self::PromotionBackoff => [7, 1, 2, 0, 2],
             Self::AwaitedFence => [37, 10, 0, 0, 6],
-            Self::MissedExpiry => [0, 0, 0, 0, 0],
+            Self::MissedExpiry => [13, 8, 5, 0, 8],
             Self::LateHeartbeat => [0, 0, 0, 0, 4],
             Self::RaceBackoff => [0, 0, 1, 0, 0],
             Self::UnverifiableHolder => [0, 1, 0, 0, 0],
