@@ -287,7 +287,12 @@ fn applied(settings: &NodeSettings, server: &Postgres) -> impl PartialEq + use<>
     let postgres = server.current();
     // `Debug` omits the passwords.
     let roles = [&postgres.superuser, &postgres.replication].map(Clone::clone);
-    let postgres = (format!("{postgres:?}"), roles, postgres.rewind.clone());
+    let postgres = (
+        format!("{postgres:?}"),
+        roles,
+        postgres.rewind.clone(),
+        postgres.backup.clone(),
+    );
     let NodeSettings {
         restapi,
         ctl,
@@ -328,7 +333,7 @@ fn every_change_is_applied_or_reported() {
     let base = base(directory.path());
     let server = Postgres::open(PostgresOptions {
         run_as: testkit::options("pg1", directory.path()).run_as,
-        ..options::postgres(&load(&base))
+        ..options::postgres(&load(&with(base.clone(), "backup.repository", json!("/a"))))
     })
     .unwrap();
     for Case {
