@@ -75,7 +75,7 @@ pub async fn find_unlogged_tables(
     let config = cache_file::cached_config(options);
     let address = session::address(options, &config, options.use_unix_socket);
     let session = Session::open(options, &address, STATEMENT_TIMEOUT).await?;
-    let mut all = databases(session, options).await?;
+    let mut all = databases(&session, options).await?;
     all.sort_by_key(|(.., modified_at)| Reverse(*modified_at));
     for (name, ..) in all {
         if let Ok(session) = Session::open_in(&name, options, &address, STATEMENT_TIMEOUT).await {
@@ -123,7 +123,7 @@ impl HostCheck {
         let session = Session::open(options, &address, STATEMENT_TIMEOUT).await?;
         self.profile.update(&session, options).await?;
         let is_standby = session.column("SELECT pg_is_in_recovery()").await? == ["t"];
-        let databases = databases(session, options).await?;
+        let databases = databases(&session, options).await?;
         let mut known = std::mem::take(&mut self.databases);
         for (name, directory, modified_at) in databases {
             let mut visit = known.remove(&name).unwrap_or_default();
@@ -142,6 +142,10 @@ impl HostCheck {
                     .is_ok_and(|it| it.needs.values().any(Option::is_some))
                 {
                     result = database::scan(&name, (options, &address), &mut self.crashes).await;
+                }
+                if result.is_err() {
+                    // A shutdown or a restart interrupts the pass, and says nothing about this database.
+                    session.column("SELECT 1").await?;
                 }
                 self.record(name, result).await;
             }
@@ -234,7 +238,7 @@ impl HostCheck {
 
 /// The databases, their directories, and when each was last modified.
 async fn databases(
-    session: Session,
+    session: &Session,
     options: &PostgresOptions,
 ) -> Result<Vec<(String, PathBuf, Option<SystemTime>)>, SqlError> {
     let rows = session.rows(DATABASES, STATEMENT_TIMEOUT).await?;
