@@ -634,12 +634,12 @@ async fn the_local_configuration_changes_while_the_server_runs() {
     shows(&b, "work_mem", "6MB").await;
     let conninfo = setting(&b, "primary_conninfo").await;
     let tail = format!(
-        "host=127.0.0.1 port={} sslmode=disable application_name=b1 krbsrvname=pg gssencmode=prefer channel_binding=prefer",
+        "host=127.0.0.1 port={} sslmode=disable application_name=b1 krbsrvname=pg gssencmode=prefer channel_binding=prefer keepalives_idle=",
         a.upstream().port
     );
     assert!(
         conninfo.starts_with("dbname=postgres user=replicator passfile=")
-            && conninfo.ends_with(&tail),
+            && conninfo.contains(&tail),
         "{conninfo}"
     );
     eventually(PATIENCE, "the standby streams again", async || {
