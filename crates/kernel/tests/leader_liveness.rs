@@ -20,6 +20,7 @@ const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// The former leader, which has failed.
 const LOST: &str = "lost";
 const LOST_AT_MS: u64 = 1_000_000;
+const CATCH_UP_TIMEOUT_MS: u64 = 10_000;
 const SLOT: &str = "cdc";
 
 /// What a node did before the election.
@@ -274,6 +275,17 @@ fn waits_for(reason: &Reason) -> Option<&MemberName> {
 /// Every chain of deferrals must end at a node that acquires the leader lock.
 fn check(nodes: &[Node], shared: &Shared, after_ms: u64) {
     let decided = decisions(nodes, shared, after_ms);
+    let catches_up = |(_, reason): &(Action, Reason)| matches!(reason, Reason::CatchingUp { .. });
+    // There must be a leader as soon as the WAL has arrived, and after the timeout without it.
+    if let Some(index) = decided.iter().position(catches_up)
+        && shared.sync.is_none()
+        && after_ms < CATCH_UP_TIMEOUT_MS
+    {
+        let mut caught_up = nodes.to_vec();
+        caught_up[index].position += 1;
+        check(&caught_up, shared, after_ms);
+        return check(nodes, shared, CATCH_UP_TIMEOUT_MS);
+    }
     let polls_again =
         |reason: &Reason| after_ms < 2000 && matches!(reason, Reason::AwaitingPeerPosition { .. });
     for start in 0..nodes.len() {
