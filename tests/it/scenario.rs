@@ -189,6 +189,23 @@ pub fn await_suspension(node: &Node) {
     assert_eq!(node.postmaster(), Some(postmaster), "it has not exited");
 }
 
+/// Ends an outage without a failover. A standby that regains the DCS while it still suspects the
+/// leader `pg1` may take over, so the DCS returns last.
+pub fn reconnect_to_leader(cluster: &Cluster) {
+    for node in &cluster.nodes {
+        node.rest_link.heal();
+        node.pg_link.heal();
+    }
+    for standby in &cluster.nodes[1..] {
+        eventually(PATIENCE, "the standby reaches the leader", || {
+            let (_, text) = send(standby, "POST", "/reach", &json!({"leader": "pg1"}));
+            let response: serde_json::Value = serde_json::from_str(&text).ok()?;
+            (response["reaches_leader"] == true).then_some(())
+        });
+    }
+    cluster.nodes.iter().for_each(Node::heal_etcd);
+}
+
 /// Does the text contain this name, path or number as a whole? `pg1` is not found in `pg10`.
 pub fn mentions(text: &str, term: &str) -> bool {
     let is_word = |c: Option<char>| c.is_some_and(char::is_alphanumeric);

@@ -55,7 +55,7 @@ fn an_isolated_primary_shows_no_commit_that_a_failover_could_lose() {
         primary.heal_etcd();
         assert_rows(primary, 1..=100);
         assert!(!first_attempt.is_finished(), "no standby has the commit");
-        cluster.nodes.iter().for_each(Node::reconnect);
+        reconnect_to_leader(&cluster);
         assert_eq!(first_attempt.join().unwrap(), Ok(Vec::new()));
     });
     assert_eq!(primary.sql("TABLE cache"), ["1"]);

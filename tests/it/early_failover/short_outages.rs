@@ -26,7 +26,7 @@ fn a_restarted_agent_resumes_a_suspended_primary() {
     primary.reconnect();
     primary.start();
     await_query(primary, "SELECT count(*) = 1 FROM cache");
-    cluster.nodes.iter().for_each(Node::reconnect);
+    reconnect_to_leader(&cluster);
     assert_eq!(cluster.await_complete(), 0);
     insert_rows(&cluster.nodes[0], 101..=110);
 }
