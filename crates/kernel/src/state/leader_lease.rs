@@ -31,7 +31,7 @@ enum State {
     /// No other member can be a primary by virtue of its lease.
     #[default]
     Clear,
-    /// The DCS has not been read yet, or not during the last term.
+    /// The DCS has not been read yet.
     Unread,
     Held(Watched),
     Vanished(VanishedLock),
@@ -64,7 +64,7 @@ pub struct VanishedLock {
 }
 
 impl LeaderLease {
-    /// The state of an agent that has just started, or has missed a term.
+    /// The state of an agent that has just started.
     pub fn unread() -> Self {
         Self(State::Unread)
     }
@@ -82,14 +82,33 @@ impl LeaderLease {
         self.0 = State::Clear;
     }
 
+    /// Another member has reserved a timeline in a term that this node has not seen.
+    pub(crate) fn term_missed(&mut self, now: Instant) {
+        if !matches!(self.0, State::Held(_)) {
+            self.0 = State::unknown_holder(now);
+        }
+    }
+
+    /// A request for the lock may have been delayed, so its success does not show how the last term
+    /// has ended.
+    pub(crate) fn acquired(&mut self, now: Instant) {
+        self.0 = match core::mem::take(&mut self.0) {
+            State::Held(watched) => watched.ended(None, now),
+            State::Unread => State::Clear,
+            state => state,
+        };
+    }
+
     pub(crate) fn cluster_read(&mut self, cluster: &Cluster, me: &MemberName, now: Instant) {
         // A key without a lease has no holder, and does not show that the last one has stopped.
         let lock = cluster.leader.as_ref();
         let lock = lock.and_then(|key| Some((&key.name, key.lease?)));
+        let is_own = lock.is_some_and(|(holder, _)| holder == me);
+        if is_own {
+            self.acquired(now);
+        }
         self.0 = match (core::mem::take(&mut self.0), lock) {
-            // A delayed request may acquire the lock during the wait.
-            (state @ State::Vanished(_), Some((holder, _))) if holder == me => state,
-            (_, Some((holder, _))) if holder == me => State::Clear,
+            (state, _) if is_own => state,
             (State::Held(watched), Some((holder, lease))) if watched.holder == *holder => {
                 State::Held(Watched { lease, ..watched })
             }
@@ -101,11 +120,7 @@ impl LeaderLease {
                 request: None,
             }),
             (State::Held(watched), None) => watched.ended(cluster.lock_end, now),
-            (State::Unread, None) => State::Vanished(VanishedLock {
-                holder: None,
-                noticed_at: now,
-                early: false,
-            }),
+            (State::Unread, None) => State::unknown_holder(now),
             (state @ (State::Clear | State::Vanished(_)), None) => state,
         };
         // An expiry would have removed the primary's member key, too.
@@ -195,6 +210,16 @@ fn apparent_primary(cluster: &Cluster, me: &MemberName) -> Option<(MemberName, L
         is_primary && !doc.is_down() && doc.timeline.is_none_or(is_latest)
     })?;
     Some((primary.name.clone(), primary.lease?))
+}
+
+impl State {
+    fn unknown_holder(noticed_at: Instant) -> Self {
+        Self::Vanished(VanishedLock {
+            holder: None,
+            noticed_at,
+            early: false,
+        })
+    }
 }
 
 impl Watched {

@@ -3,7 +3,7 @@
 use crate::early::has_older_agent;
 use crate::poolers;
 use crate::slots::upstream_is_cloned;
-use crate::state::leader_lease::LeaderLease;
+
 use crate::state::view::{Seen, View};
 use crate::sync::duty;
 use alloc::collections::BTreeMap;
@@ -39,13 +39,7 @@ impl View {
         {
             self.failsafe.release();
         }
-        // A promotion between two reads without a leader shows that this node has missed a term.
-        if self.cluster.get().is_some_and(|it| {
-            it.leader.is_none() && it.latest_timeline() < cluster.latest_timeline()
-        }) {
-            self.leader_lease = LeaderLease::unread();
-        }
-        self.leader_lease.cluster_read(&cluster, &self.me.name, now);
+        self.lock_read(&cluster, now);
         self.members_read(&cluster, now);
         self.replica_address
             .cluster_read(&cluster, &self.me.replica_ips, now);
@@ -109,6 +103,37 @@ impl View {
         if let (Some(leader), Some(key)) = (leader, key) {
             self.early.fencing_vote(key.mod_revision, &leader.name, now);
         }
+    }
+
+    fn lock_read(&mut self, cluster: &Cluster, now: Instant) {
+        let me = &self.me.name;
+        let before = self.cluster.get();
+        if before.is_some_and(|it| it.other_leader(me).is_some()) {
+            // Only an early failover gives a member both keys at once. Its votes are the fence.
+            let key = cluster.sync.active();
+            if cluster.is_led_by(me) && key.is_some_and(|it| it.is_led_by(&me.into())) {
+                self.leader_lease.clear();
+            }
+        } else if before.is_some_and(|it| self.has_missed_term(it, cluster)) {
+            self.leader_lease.term_missed(now);
+        }
+        self.leader_lease.cluster_read(cluster, me, now);
+    }
+
+    /// Whether another member was promoted since `before`, which shows no other leader.
+    fn has_missed_term(&self, before: &Cluster, cluster: &Cluster) -> bool {
+        if !cluster.is_led_by(&self.me.name) {
+            return before.leader.is_none() && before.latest_timeline() < cluster.latest_timeline();
+        }
+        let requested = self.requests.writes.values().find_map(|it| match it.what {
+            DcsWrite::ReserveTimeline { timeline, .. } => Some(timeline),
+            _ => None,
+        });
+        cluster.timeline_reserved
+            > before
+                .latest_timeline()
+                .max(requested)
+                .max(cluster.restored_timeline())
     }
 
     fn check_rollback(&mut self, cluster: &Cluster, now: Instant) {
@@ -243,6 +268,10 @@ impl View {
         self.requests.note_outcome(write.key(), Some(cause), now);
         self.requests.history_was_refused |=
             matches!((write, cause), (DcsWrite::History(_), DcsError::Denied(_)));
+        // The conflicting reservation may be for the same ID, so a read would not reveal it.
+        if let (DcsWrite::ReserveTimeline { .. }, DcsError::Conflict) = (write, cause) {
+            self.leader_lease.term_missed(now);
+        }
         let compared = match write {
             DcsWrite::Sync(SyncWrite { seen, .. }) => Some(*seen),
             DcsWrite::DropSync { seen } => Some(Some(*seen)),

@@ -26,9 +26,7 @@ impl View {
         self.dcs_responded(now);
         self.leadership.acquired();
         self.outages.term_began(now);
-        if self.leader_lease.vanished().is_none() {
-            self.leader_lease.clear();
-        }
+        self.leader_lease.acquired(now);
         self.note_election();
         self.sync.refused = false;
         self.unmanaged = None;
@@ -79,6 +77,7 @@ impl View {
     ) {
         self.leader_acquired(grant, now);
         self.early.reset();
+        self.leader_lease.clear();
         let standby = self.serving();
         self.leadership
             .took_over(standby.and_then(|standby| standby.timeline));

@@ -336,3 +336,43 @@ fn a_delayed_acquisition_does_not_end_the_wait() {
     leader.leader_lease = standby.view.leader_lease;
     assert_eq!(decide(&leader, now).reason.id(), "AwaitingFence");
 }
+
+#[test]
+fn an_acquisition_that_is_delayed_for_another_term_awaits_its_fence() {
+    let own_key = |it: &mut Cluster| it.leader = replica().locked().cluster.leader;
+    let acquire = |it: &mut Standby| {
+        let grant = it.view.lease.current.unwrap();
+        it.view.apply(Observation::LeaderAcquired(grant), it.now);
+    };
+    let waits = |it: &mut Standby| it.observes().decide().reason.id() == "AwaitingFence";
+    let promoted = |it: &mut Cluster| it.timeline_reserved = Some(Timeline(2));
+    let elected = || {
+        let mut standby = Standby::with_remaining(0);
+        acquire(standby.reads(lease_ends));
+        own_key(&mut standby.cluster);
+        standby
+    };
+    for is_read_first in [false, true] {
+        let mut follower = Standby::with_remaining(25);
+        if is_read_first {
+            follower.reads(own_key);
+        }
+        acquire(&mut follower);
+        assert!(waits(follower.reads(own_key)), "the term was seen");
+    }
+    assert!(waits(elected().reads(promoted)), "the term was missed");
+    for is_refused in [false, true] {
+        let mut standby = elected();
+        standby.view.promotion.approved = true;
+        let Action::Write(write) = standby.reads(own_key).decide().role else {
+            panic!("no timeline was reserved");
+        };
+        if is_refused {
+            let cause = DcsError::Conflict;
+            standby
+                .view
+                .apply(Observation::WriteRefused(write, cause), standby.now);
+        }
+        assert_eq!(waits(standby.reads(promoted)), is_refused);
+    }
+}
