@@ -46,9 +46,7 @@ pub fn ballot(
 fn as_substitute(cluster: &Cluster, seen: &SyncSeen) -> Option<Ballot> {
     let key = seen.active()?;
     let members = cluster.members.values();
-    let mut listed = members
-        .filter(|it| key.has_member(&SyncName::from(&it.name)))
-        .peekable();
+    let mut listed = members.filter(|it| key.has_member(&SyncName::from(&it.name)));
     let is_excluded = |it: &Member| {
         let position = it.position();
         !it.doc.is_eligible()
@@ -60,8 +58,7 @@ fn as_substitute(cluster: &Cluster, seen: &SyncSeen) -> Option<Ballot> {
                 Lineage::LacksWal(_)
             )
     };
-    let is_needed = listed.peek().is_some() && listed.all(is_excluded);
-    is_needed.then(|| Ballot {
+    listed.all(is_excluded).then(|| Ballot {
         key: key.clone(),
         remembered: false,
         members_only: true,

@@ -627,3 +627,24 @@ fn a_candidate_publishes_that_its_source_has_removed_the_wal() {
     let doc = crate::report::member::member_doc(&view, &verdict, now.mono).unwrap();
     assert!(doc.trouble.unwrap().to_string().contains("nofailover"));
 }
+
+#[test]
+fn a_synchronous_standby_without_the_dcs_vouches_for_another_standby() {
+    let reason = |response| {
+        let case = responses(lost(SyncMode::On, 0, &["c"]), response);
+        let mut cluster = case.cluster.clone();
+        let (mut view, now) = case.build();
+        cluster.members.retain(|name, _| name.as_str() == "a");
+        view.read(cluster.into(), now);
+        decide(&view, now).reason.id()
+    };
+    let without_dcs = |position| {
+        PeerResponse::Status(PeerStatus {
+            candidacy: Candidacy::Barred,
+            ..said(position)
+        })
+    };
+    assert_eq!(reason(without_dcs(1000)), "Acquiring");
+    assert_eq!(reason(without_dcs(1001)), "NotSynchronous");
+    assert_eq!(reason(silent()), "NotSynchronous");
+}
