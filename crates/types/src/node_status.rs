@@ -105,6 +105,8 @@ pub struct NodeStatus {
     pub progress: Option<CopyProgress>,
     /// The last loss of the leader lock by any member.
     pub leader_loss: Option<LeaderLoss>,
+    /// The member that remains the leader in failsafe mode, although its key is gone.
+    pub failsafe_leader: Option<MemberName>,
     /// The promotion that began this node's current term as the leader.
     pub own_failover: Option<FailoverSummary>,
     /// The problems that the kernel has found, each with its subject.

@@ -16,12 +16,12 @@ pub fn changes(
     let (Some((before, _)), Some((after, _))) = (&last.cluster, &status.cluster) else {
         return;
     };
-    if Arc::ptr_eq(before, after) {
+    if Arc::ptr_eq(before, after) && last.failsafe_leader == status.failsafe_leader {
         return;
     }
     went_back(before, after, happened);
     cluster_operation::changes(before, after, happened);
-    leader(before, after, status, phases, happened);
+    leader((before, last), (after, status), phases, happened);
     members(before, after, happened);
     sync(before, after, status, happened);
     config(before, after, happened);
@@ -59,14 +59,14 @@ fn went_back(before: &Cluster, after: &Cluster, happened: &mut Vec<Happening>) {
 }
 
 fn leader(
-    before: &Cluster,
-    after: &Cluster,
-    status: &NodeStatus,
+    (before, last): (&Cluster, &NodeStatus),
+    (after, status): (&Cluster, &NodeStatus),
     phases: &mut Phases,
     happened: &mut Vec<Happening>,
 ) {
     let name = |cluster: &Cluster| cluster.leader.as_ref().map(|leader| leader.name.clone());
-    let (was, is) = (name(before), name(after));
+    let was = name(before).or(last.failsafe_leader.clone());
+    let is = name(after).or(status.failsafe_leader.clone());
     if was == is {
         return;
     }

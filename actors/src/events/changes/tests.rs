@@ -611,3 +611,17 @@ fn a_rolling_restart_reports_each_step_and_its_end() {
         [step("b", 1), step("a", 2), ("restart.rolling.ended", ended)]
     );
 }
+
+#[test]
+fn a_leader_in_failsafe_mode_is_not_lost() {
+    let without_key = |ms, leader: Option<&str>| {
+        at(ms, |status, cluster| {
+            (cluster.leader, status.failsafe_leader) = (None, leader.map(Into::into));
+        })
+    };
+    let is_lost = |last| {
+        kinds(&events_of([usual(0), without_key(1, Some("a")), last])).contains(&"leader.lost")
+    };
+    assert!(!is_lost(usual(2)));
+    assert!(is_lost(without_key(2, None)));
+}

@@ -55,7 +55,9 @@ pub fn of(view: &View, reason: &Reason, now: Now) -> NodeStatus {
         early: early_report(view),
         resignation: early::resignation(view, now.mono),
         progress: progress::of(view),
-        leader_loss: view.leader_change.loss.clone(),
+        leader_loss: (view.leader_change.loss.clone())
+            .filter(|_| view.leader_change.failsafe_leader.is_none()),
+        failsafe_leader: view.leader_change.failsafe_leader.clone(),
         own_failover: view.leader_change.summary.clone(),
         troubles: troubles::all(view, reason, now.mono),
         failing_operation: troubles::failing_operation(view, now.mono),

@@ -10,6 +10,9 @@ use pgherd_types::{
 pub struct LeaderChange {
     /// The last loss of the leader lock by any member.
     pub loss: Option<LeaderLoss>,
+    /// The former holder, while failsafe acknowledgements keep it the leader. The loss is reported
+    /// only if they end before it has reacquired the lock.
+    pub failsafe_leader: Option<MemberName>,
     /// The stall after which this primary has lost the lock, until a read shows the cause.
     pub stall: Option<Stall>,
     /// Lasts until a leader serves again, even if members acquire and release the lock meanwhile.

@@ -46,6 +46,7 @@ impl View {
         {
             self.leader_lost(key, before, &cluster, health, now);
         }
+        self.note_failsafe_leader(holder, now.mono);
         let change = &mut self.leader_change;
         match cluster.leader_member() {
             Some(leader) if serves(leader) => {
@@ -65,6 +66,26 @@ impl View {
             (outage.had_sync_standbys, outage.wal_end) = (false, None);
         }
         self.note_promotion(&cluster, now);
+    }
+
+    fn note_failsafe_leader(&mut self, holder: Option<&MemberName>, now: Instant) {
+        let Some(former) = self.leader_change.failsafe_leader.take() else {
+            return;
+        };
+        let is_acknowledged = match former == self.me.name {
+            true => self.lease.agreed(now),
+            false => {
+                !self.failsafe.is_released()
+                    && self
+                        .active_failsafe_ack(now)
+                        .is_some_and(|(to, _)| *to == former)
+            }
+        };
+        match holder {
+            None if is_acknowledged => self.leader_change.failsafe_leader = Some(former),
+            Some(holder) if *holder == former => self.leader_change.loss = None,
+            _ => {}
+        }
     }
 
     fn leader_lost(
@@ -113,6 +134,11 @@ impl View {
         };
         let change = &mut self.leader_change;
         change.loss = Some(loss);
+        let is_involuntary = matches!(
+            cause,
+            FailoverCause::LeaseExpired | FailoverCause::LockRemoved
+        );
+        change.failsafe_leader = is_involuntary.then(|| key.name.clone());
         match &mut change.outage {
             // The holder was not seen as a primary, but it may have been one briefly.
             Some(first) if first.loss.leader != key.name => first.wal_end = None,

@@ -309,3 +309,21 @@ fn the_detection_time_is_that_of_the_granted_lease() {
     let summary = standby.reads(1000, lease_ends).is_promoted(PUBLISHED, 2);
     assert_eq!(summary.detection_ms, Some(40_000));
 }
+
+#[test]
+fn a_leader_in_failsafe_mode_is_lost_only_when_the_acknowledgement_expires() {
+    let is_lost = |it: &Standby| {
+        crate::report::status::of(&it.view, &decide(&it.view, it.now).reason, it.now)
+            .leader_loss
+            .is_some()
+    };
+    for returns in [true, false] {
+        let mut standby = Standby::with_lease_left(0);
+        let (to, slots) = ("b".into(), Default::default());
+        standby.observes(10, |_| Observation::FailsafeAcknowledged { to, slots });
+        let key = standby.cluster.leader.clone().filter(|_| returns);
+        assert!(!is_lost(standby.reads(10, |it| it.leader = None)));
+        assert!(!is_lost(standby.reads(10, |it| it.leader = key)));
+        assert_eq!(is_lost(standby.reads(31_000, |_| {})), !returns);
+    }
+}
