@@ -224,7 +224,8 @@ fn cause(
     let request = request.filter(|it| it.leader.as_ref().is_none_or(|name| *name == key.name));
     // Patroni writes no end marker. On ZooKeeper it releases the lock by closing its session.
     let is_patroni_switchover = last_known.is_some_and(|it| it.doc.pgherd.is_none())
-        && request.is_some_and(|it| it.kind() == HandoverKind::Switchover);
+        && request.is_some_and(|it| it.kind() == HandoverKind::Switchover)
+        && (member.is_some() || !was_serving || cluster.lock_end.is_some());
     let is_shutdown = last_known.is_some_and(|it| it.doc.shutting_down);
     let has_released =
         was_handed_over || (key.name == view.me.name && view.leadership.has_released());

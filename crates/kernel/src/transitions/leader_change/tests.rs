@@ -327,3 +327,17 @@ fn a_leader_in_failsafe_mode_is_lost_only_when_the_acknowledgement_expires() {
         assert_eq!(is_lost(standby.reads(31_000, |_| {})), !returns);
     }
 }
+
+#[test]
+fn a_patroni_leader_that_fails_before_its_switchover_is_reported_as_lost() {
+    let mut standby = Standby::with_lease_left(0);
+    standby.reads(10, |cluster| {
+        leader(cluster).pgherd = None;
+        switchover(cluster);
+    });
+    standby.reads(10, |cluster| {
+        cluster.leader = None;
+        cluster.members.remove(&"b".into());
+    });
+    assert_eq!(standby.cause(), FailoverCause::LeaseExpired);
+}
