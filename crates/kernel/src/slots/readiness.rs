@@ -18,6 +18,7 @@ pub struct Readiness {
     /// When this standby was last seen streaming.
     streamed_at: Option<Instant>,
     position: Option<Lsn>,
+    receiver_pid: Option<u32>,
     /// H in the safety argument in `ready`.
     kept_since: Option<Xid>,
     safe: BTreeSet<String>,
@@ -78,6 +79,11 @@ impl Readiness {
                 .iter()
                 .any(|slot| slot.name == *name && !slot.lost)
         });
+    }
+
+    /// Records the WAL receiver. Returns true if it has replaced another one.
+    pub(crate) fn set_receiver(&mut self, pid: u32) -> bool {
+        self.receiver_pid.replace(pid).is_some_and(|it| it != pid)
     }
 
     /// Records the postmaster's start time. Returns true if it has changed.

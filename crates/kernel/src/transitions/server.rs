@@ -53,6 +53,16 @@ impl View {
         if let Some(running) = state.running() {
             self.record_unresponsive_standbys(running, at);
         }
+        // An upstream standby may have been reinitialized in between, and have lost its slots.
+        if let Some(pid) = state
+            .running()
+            .filter(|it| it.streaming)
+            .and_then(|it| it.receiver_pid)
+            && self.slots.readiness.set_receiver(pid)
+            && crate::slots::has_upstream_standby(self)
+        {
+            self.slots.readiness.forget();
+        }
         let is_another_server = self.slots.observed(state.running(), &self.settings, at);
         if let Some(cluster) = self.cluster.get() {
             self.slots

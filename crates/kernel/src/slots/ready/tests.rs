@@ -436,3 +436,17 @@ fn a_safe_copy_is_verified_periodically_and_after_a_gap_in_streaming() {
     observed(&mut view, at(41), |it| it.received = Lsn(5000));
     assert!(cause(&view, at(41)).is_some());
 }
+
+#[test]
+fn only_a_cascading_standby_verifies_its_copy_again_on_a_new_connection() {
+    for (source, stays_safe) in [(None, true), (Some("c"), false)] {
+        let standby = replica().with_view(|v| v.me.tags.replicatefrom = source.map(Into::into));
+        let (mut view, _) = case(standby, vec![slot(1000)]).build();
+        observed(&mut view, at(0), |it| it.receiver_pid = Some(1));
+        leader_reports(&mut view, at(0), Some(Some(999)), 1000);
+        observed(&mut view, at(1), |_| {});
+        assert_eq!(cause(&view, at(1)), None);
+        observed(&mut view, at(2), |it| it.receiver_pid = Some(2));
+        assert_eq!(cause(&view, at(2)).is_none(), stays_safe, "{source:?}");
+    }
+}
