@@ -117,7 +117,8 @@ impl View {
         members_changed_at.is_some() && members_changed_at == changed_at(root(&self.layout))
     }
 
-    /// `None` if the holder runs pgherd, whose leader node never has version 0.
+    /// `None` if the holder runs pgherd, whose leader node never has version 0. Neither has
+    /// Patroni's after a manual change.
     fn patroni_leader(
         &self,
         leader: &Node,
@@ -128,9 +129,12 @@ impl View {
         let member_path = self.layout.key(&format!("{MEMBERS}/{name}"));
         let session = leader.stat.owner;
         let known = self.patroni.as_ref().filter(|it| it.session == session);
-        (session != 0 && leader.stat.version == 0).then(|| PatroniLeader {
+        let member = find(keys, &member_path);
+        let runs_patroni = leader.stat.version == 0
+            || member.map_or(known.is_some(), |it| field(it, "pgherd").is_none());
+        (session != 0 && runs_patroni).then(|| PatroniLeader {
             session,
-            member: find(keys, &member_path).cloned(),
+            member: member.cloned(),
             member_path,
             ttl: known.map_or(ttl, |it| it.ttl),
             end: None,
@@ -214,7 +218,9 @@ mod tests {
         assert!(is_removed(0, &[START, (100, &[fraction])]));
         let changed: (u64, &Nodes) = (1, &[NEW_TTL, LEADER, PRIMARY]);
         assert!(is_removed(0, &[START, changed, vanished]), "applied late");
-        assert!(!is_removed(1, &[START, vanished]), "a pgherd leader");
+        assert!(is_removed(1, &[START, vanished]), "an edited leader node");
+        let pgherd = ("members/a", r#"{"role":"primary","pgherd":"1.0.0"}"#);
+        assert!(!is_removed(1, &[(0, &[OLD_TTL, LEADER, pgherd]), vanished]));
         for released in [
             r#"{"role":"demoted"}"#,
             r#"{"role":"primary","state":"stopped"}"#,
