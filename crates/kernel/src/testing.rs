@@ -98,6 +98,7 @@ pub fn server(in_recovery: bool) -> RunningServer {
         pending_restart_reason: vec![],
         replay_stall: None,
         is_broken: false,
+        delays_replay: false,
     }
 }
 

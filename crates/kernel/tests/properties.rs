@@ -370,6 +370,7 @@ fn running() -> impl Strategy<Value = RunningServer> {
                     pending_restart_reason: Vec::new(),
                     replay_stall: None,
                     is_broken: false,
+                    delays_replay: false,
                 }
             },
         )
@@ -985,6 +986,7 @@ fn primary_on_timeline_3(row: HistoryRow) -> PostgresState {
         pending_restart_reason: Vec::new(),
         replay_stall: None,
         is_broken: false,
+        delays_replay: false,
     };
     let now = at(BEGIN_MS);
     PostgresState {

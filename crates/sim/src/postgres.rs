@@ -418,6 +418,7 @@ impl Postgres {
             pending_restart_reason: pending.map(change).into_iter().collect(),
             replay_stall: None,
             is_broken: self.is_broken,
+            delays_replay: false,
         }
     }
 }

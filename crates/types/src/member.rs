@@ -167,6 +167,8 @@ pub struct MemberDoc {
     pub may_be_leader: bool,
     /// pgherd extension: the leader should choose another synchronous standby, if there is one.
     pub yields_sync: bool,
+    /// pgherd extension: the member is a standby with `recovery_min_apply_delay`.
+    pub delays_replay: bool,
     /// pgherd extension: identifies the failsafe acknowledgement that keeps the member out of
     /// elections.
     pub failsafe_ack: Option<u64>,

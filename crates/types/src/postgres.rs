@@ -186,6 +186,8 @@ pub struct RunningServer {
     /// Commit time of the last replayed transaction, in PostgreSQL's text form.
     pub replayed_timestamp: Option<String>,
     pub replay_paused: bool,
+    /// `recovery_min_apply_delay` is set.
+    pub delays_replay: bool,
     /// PostgreSQL has paused replay because a parameter is lower here than on the primary. Names
     /// the parameter and the required value. Replay resumes only after a restart.
     pub replay_held_up: Option<Error>,

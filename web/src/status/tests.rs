@@ -249,6 +249,7 @@ fn standby_server() -> RunningServer {
         history: Default::default(),
         replay_stall: None,
         is_broken: false,
+        delays_replay: false,
     }
 }
 

@@ -134,6 +134,7 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
         has_foreign_data: is_true("pgherd_foreign_data"),
         may_be_leader: is_true("pgherd_may_be_leader"),
         yields_sync: is_true("pgherd_yields_sync"),
+        delays_replay: is_true("pgherd_delays_replay"),
         failsafe_ack: document.or_default("pgherd_failsafe_ack"),
         failsafe_releases: document.or_default("pgherd_failsafe_releases"),
         commits_wait: is_true("pgherd_commits_wait"),
@@ -293,6 +294,7 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
     put("pgherd_foreign_data", flag(doc.has_foreign_data));
     put("pgherd_may_be_leader", flag(doc.may_be_leader));
     put("pgherd_yields_sync", flag(doc.yields_sync));
+    put("pgherd_delays_replay", flag(doc.delays_replay));
     put("pgherd_failsafe_ack", json!(doc.failsafe_ack));
     put(
         "pgherd_failsafe_releases",

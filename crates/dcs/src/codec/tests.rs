@@ -125,6 +125,7 @@ fn full_member() -> MemberDoc {
         }),
         site: None,
         host: None,
+        delays_replay: false,
     }
 }
 

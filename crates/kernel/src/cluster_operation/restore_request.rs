@@ -133,12 +133,12 @@ fn kept(
     keep: &Keep,
 ) -> Result<Option<MemberName>> {
     let standbys = || cluster.other_members(&leader.name);
-    let mut streaming = standbys().filter(|it| it.doc.is_streaming());
+    let mut streaming = standbys().filter(|it| it.doc.is_streaming() && !it.doc.delays_replay);
     let kept = match keep {
         Keep::None => return Ok(None),
         Keep::Member(name) => streaming.find(|it| it.name == *name).ok_or_else(|| {
             err!(
-                "{name} is not a streaming standby",
+                "{name} is not a streaming standby, or delays its replay",
                 hint = "see pgherd list"
             )
         })?,
@@ -146,7 +146,7 @@ fn kept(
             .rfind(|it| it.doc.tags.allows_promotion())
             .ok_or_else(|| {
                 err!(
-                    "no streaming standby that may be promoted can keep the current data",
+                    "no streaming standby that may be promoted and is not delayed can keep the current data",
                     hint = "add one, or use --into; {WITHOUT_KEPT}"
                 )
             })?,

@@ -305,3 +305,22 @@ fn an_uncommitted_restore_leaves_data_from_before_a_forgotten_one_intact() {
     let checking = restoring(kept, ("b", "c"), RestorePhase::Checking);
     assert_eq!(check(checking, "Hold", "DataPrecedesRestore").update, None);
 }
+
+#[test]
+fn a_delayed_standby_is_not_kept() {
+    let mut cluster = primary().cluster;
+    for Member { name, doc, .. } in cluster.members.values_mut() {
+        doc.backup = Some(Default::default());
+        doc.replication_state = Some("streaming".into());
+        doc.delays_replay = name.as_str() == "c";
+    }
+    let target = RestoreTarget {
+        end: RecoveryEnd::Lsn(Lsn(1)),
+        timeline: None,
+    };
+    let begin = |keep| {
+        super::restore_request::begin(&cluster, &Settings::default(), (&target, &keep, false))
+    };
+    assert_eq!(begin(Keep::Default).unwrap().kept, Some("b".into()));
+    begin(Keep::Member("c".into())).unwrap_err();
+}

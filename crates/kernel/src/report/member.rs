@@ -85,6 +85,7 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         failsafe_hold: false,
         has_foreign_data: matches!(verdict.reason, crate::Reason::ForeignData { .. }),
         may_be_leader: may_be_leader(view, now),
+        delays_replay: running.is_some_and(|it| it.in_recovery && it.delays_replay),
         yields_sync: view.slots.copies.yields_since.is_some(),
         failsafe_ack: None,
         failsafe_releases: Default::default(),

@@ -28,6 +28,7 @@ pub(crate) fn running(row: &SimpleQueryRow) -> Option<RunningServer> {
         replayed: lsn("replayed").unwrap_or_default(),
         replayed_timestamp: text("replayed_timestamp").map(str::to_owned),
         replay_paused: is("replay_paused"),
+        delays_replay: is("delays_replay"),
         replay_held_up: None,
         stuck_write: None,
         streaming: is("streaming"),

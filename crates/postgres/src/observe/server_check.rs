@@ -68,7 +68,9 @@ impl Replication {
     fn of(running: &RunningServer) -> Self {
         Self {
             in_recovery: running.in_recovery,
-            is_replaying_stream: running.streaming && !running.replay_paused,
+            is_replaying_stream: running.streaming
+                && !running.replay_paused
+                && !running.delays_replay,
             upstream_host: running.upstream.as_ref().map(|(host, _)| host.clone()),
         }
     }
@@ -240,7 +242,7 @@ fn evaluate(
             problems.extend(rules.check_replication(server, replication));
         }
         // A standby that is behind may not know the current passwords.
-        if !replication.in_recovery || (replication.is_replaying_stream && !facts.delays_replay) {
+        if !replication.in_recovery || replication.is_replaying_stream {
             problems.extend(passwords::check(server, &rules, facts));
         }
     }

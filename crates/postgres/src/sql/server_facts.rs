@@ -21,7 +21,6 @@ pub const ARCHIVE_BACKLOG: &str = "\
 const QUERY: &str = "WITH rules AS (SELECT * FROM pg_hba_file_rules)
 SELECT json_build_object(
   'loaded_at', pg_conf_load_time()::text,
-  'delays_replay', current_setting('recovery_min_apply_delay') <> '0',
   'access_error', (SELECT concat_ws(': ', 'line ' || line_number, error) FROM rules WHERE type IS NULL LIMIT 1),
   'access_rules', ARRAY(SELECT json_build_object('databases', database, 'users', user_name,
       'address', COALESCE(address, ''), 'netmask', netmask, 'method', auth_method)
@@ -43,7 +42,6 @@ SELECT json_build_object(
 pub(crate) struct ServerFacts {
     /// The time of the last reload.
     pub loaded_at: String,
-    pub delays_replay: bool,
     /// The first error in `pg_hba.conf`.
     pub access_error: Option<String>,
     /// The rules that admit TCP connections.
