@@ -5,21 +5,17 @@ use super::backup::target::TargetArguments;
 use super::cluster_operation::{last, line, request, watch};
 use super::console::{Outcome, Stop, Verdict};
 use super::session::Session;
-use awc::http::Method;
 use clap::{ArgGroup, Args};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use pgherd_api::requests::{RestoreAction, RestoreRequest};
-use pgherd_api_client::{Request, printable};
+use pgherd_api_client::printable;
 use pgherd_types::{
     Cluster, ClusterOperation, OperationKind, Restore, RestorePhase, RestoreTarget, WallTime, err,
 };
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::Duration;
-
-const KEPT_AGENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Args)]
 #[command(group = ArgGroup::new("ending").conflicts_with_all(["target", "into", "check", "keep"]))]
@@ -86,9 +82,7 @@ pub async fn restore(session: &Session<'_>, arguments: &RestoreArguments) -> Out
         _ => return command.show_last().await,
     };
     command.confirm(question).await?;
-    if action == RestoreAction::Revert {
-        command.require_kept_agent().await?;
-    }
+
     command
         .run(json!(RestoreRequest {
             action: Some(action),
@@ -109,27 +103,6 @@ impl Command<'_> {
         match self.arguments.force || self.session.console.confirm(question).await? {
             true => Ok(()),
             false => Err(err!("Aborted restore").into()),
-        }
-    }
-
-    /// A revert stops the primary at once, and the key of a crashed member remains for the `ttl`.
-    async fn require_kept_agent(&self) -> Result<(), Stop> {
-        let cluster = self.session.cluster(self.scope).await?;
-        let restore = cluster
-            .restore()
-            .filter(|it| it.phase == RestorePhase::Unconfirmed);
-        let Some(kept) = restore.and_then(|it| cluster.members.get(it.kept.as_ref()?)) else {
-            return Ok(());
-        };
-        let request = Request::new(Method::GET, "/restore", KEPT_AGENT_TIMEOUT);
-        match self.session.rest.call_verified(kept, request).await {
-            Ok(response) if response.status == 200 => Ok(()),
-            _ => Err(err!(
-                "the agent of {} does not respond",
-                kept.name,
-                hint = "start it, or add --from-repository"
-            )
-            .into()),
         }
     }
 

@@ -200,7 +200,7 @@ async fn leader_serves(access: &Access, cluster: &Cluster) -> bool {
         .any(|it| !matches!(it.response, PeerResponse::Silent(_)))
 }
 
-async fn probe(access: &Access, members: &[&Member], purpose: &str) -> Vec<PeerReport> {
+pub(super) async fn probe(access: &Access, members: &[&Member], purpose: &str) -> Vec<PeerReport> {
     let probes = members.iter().map(|member| async {
         let Some(api_url) = member.doc.api_url.clone() else {
             let response = PeerResponse::Silent("its member key has no api_url".into());

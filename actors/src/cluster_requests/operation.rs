@@ -1,9 +1,13 @@
 //! Begins or ends a cluster operation. The members then act on the `operation` key.
 
+use super::failover::probe;
 use super::{Access, Now};
 use pgherd_api::cluster_operation::ClusterOperationAccepted;
 use pgherd_messages::cluster_requests::Reply;
-use pgherd_types::{DcsError, DcsWrite, OperationRequest, err};
+use pgherd_types::{
+    Cluster, ClusterOperation, DcsError, DcsWrite, Ending, OperationRequest, PeerResponse, Plan,
+    RestorePhase, Silence, UpgradePhase, err,
+};
 use serde_json::json;
 
 /// The leader may advance the operation between the read and the write.
@@ -18,6 +22,9 @@ pub(super) async fn perform(access: &Access, request: OperationRequest) -> Resul
         let planned =
             pgherd_kernel::plan_operation(&cluster, &settings, &request, pgherd_clock::wall());
         let operation = planned.map_err(|cause| Reply::new(409, cause))?;
+        if matches!(request, OperationRequest::End(_, Ending::Revert)) {
+            require_kept_agent(access, &cluster, &operation).await?;
+        }
         let accepted = ClusterOperationAccepted {
             id: Some(operation.id),
         };
@@ -39,4 +46,32 @@ pub(super) async fn perform(access: &Access, request: OperationRequest) -> Resul
         409,
         err!("the operation keeps changing", hint = "try again"),
     ))
+}
+
+/// A revert stops the primary at once, and the key of a crashed member remains for `ttl`.
+async fn require_kept_agent(
+    access: &Access,
+    cluster: &Cluster,
+    planned: &ClusterOperation,
+) -> Result<(), Reply> {
+    let (kept, hint) = match &planned.plan {
+        Plan::Restore(it) if it.phase == RestorePhase::Reverting => {
+            (&it.kept, "start it, or add --from-repository")
+        }
+        Plan::Upgrade(it) if it.phase == UpgradePhase::Reverting => (&it.kept, "start it"),
+        _ => return Ok(()),
+    };
+    let kept = kept.as_ref().and_then(|it| cluster.members.get(it));
+    for report in probe(access, kept.as_slice(), "revert").await {
+        if let PeerResponse::Silent(Silence::Unreachable(cause)) = report.response {
+            let text = err!(
+                "the agent of {} does not respond",
+                report.name,
+                source = cause,
+                hint = "{hint}"
+            );
+            return Err(Reply::new(409, text));
+        }
+    }
+    Ok(())
 }
