@@ -133,6 +133,26 @@ def test_reinit_keeps_a_volume_on_pg_wal_in_place(pair: UpgradeCluster) -> None:
         assert not [*standby.home.glob("data.old*"), *standby.home.glob("data.clone*"), *wal.glob(".pgherd*")]
 
 
+@pytest.mark.smoke
+def test_a_new_member_with_a_wal_volume_is_reinitialized_without_space_for_a_second_copy(pair: UpgradeCluster) -> None:
+    primary = pair.leader()
+    (standby,) = pair.others(primary)
+    standby.terminate()
+    shutil.rmtree(standby.data_dir)
+    size = int(primary.scalar("SELECT sum(pg_database_size(oid)) FROM pg_database"))
+    with MemoryDisk(standby.data_dir, size * 3 // 2 + (32 << 20)), MemoryDisk(standby.data_dir / "pg_wal", 1 << 30) as wal:
+        try:
+            standby.start()
+            pair.wait_settled(OLD)
+            write_files(standby, "notes", "pg_wal/label")
+            pair.run("reinit", pair.scope, standby.name, "--force", "--wait")
+            pair.wait_for_replay()
+            assert "removing the data directory" in (standby.home / "agent.log").read_text()
+            assert wal.path.is_mount() and all(read_files(standby.data_dir, "notes", "pg_wal/label").values())
+        finally:
+            standby.stop()
+
+
 def test_a_clone_can_be_compressed_on_the_server(pair: UpgradeCluster) -> None:
     primary = pair.leader()
     (standby,) = pair.others(primary)

@@ -271,11 +271,18 @@ pub(crate) fn removal(server: &Postgres, dir: &Path) -> Outcome<Swap> {
         .iter()
         .map(removal_of)
         .collect();
+    let volume = super::mounts::wal_volume(server)?;
+    parts.extend(volume.iter().map(|it| Part {
+        place: it.clone(),
+        fresh: None,
+        replaced: free_name_inside(it, true, "old"),
+        has_wal_volume: false,
+    }));
     parts.push(Part {
         place: dir.to_owned(),
         fresh: None,
         replaced: free_name(dir, "old"),
-        has_wal_volume: false,
+        has_wal_volume: volume.is_some(),
     });
     Ok(Swap {
         parts,

@@ -59,7 +59,8 @@ pub(crate) async fn ensure(server: &Postgres, from: &Upstream) -> Outcome<()> {
         );
         return Ok(());
     }
-    let present = used_bytes(&place);
+    let on_other_volume = super::mounts::wal_volume(server)?.map_or(0, |it| used_bytes(&it));
+    let present = used_bytes(&place).saturating_sub(on_other_volume);
     if free + present < needed {
         bail!(
             "a base backup of {} needs about {needed} bytes, but even without the existing data \
@@ -69,8 +70,6 @@ pub(crate) async fn ensure(server: &Postgres, from: &Upstream) -> Outcome<()> {
             parent.display()
         );
     }
-    super::mounts::require_none(server)
-        .map_err(|e| e.with_context("there is no space for a second data directory"))?;
     require_replication_connection(server, from).await?;
     log::warn!(
         "only {free} bytes are free in {}, and a base backup needs about {needed}; removing the \

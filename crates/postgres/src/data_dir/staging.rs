@@ -8,7 +8,7 @@ use crate::data_dir::{in_place, outside, swap};
 use crate::process::error::{Outcome, Tried};
 use crate::server::control_data::{is_empty, is_incomplete};
 use crate::server::{Postgres, files};
-use crate::settings::paths::{is_fixed, staging_dir};
+use crate::settings::paths::{is_fixed, mounts_within, staging_dir};
 use pgherd_types::{bail, log_warning};
 use std::fs;
 use std::io::ErrorKind;
@@ -54,7 +54,7 @@ pub fn require_replaceable(server: &Postgres, replace: bool) -> Outcome<()> {
             dir.display()
         );
     }
-    if is_fixed(&place) {
+    if is_fixed(&place) || !mounts_within(&place).is_empty() {
         return require_owner(server, &place);
     }
     let has_entries = fs::read_dir(&place).is_ok_and(|mut entries| entries.next().is_some());

@@ -8,7 +8,7 @@ use crate::data_dir::copy_layout::CopyLayout;
 use crate::data_dir::replaced_data::keep_failed;
 use crate::data_dir::staging::{install, require_replaceable};
 use crate::data_dir::tool::{Tool, one_time_password};
-use crate::data_dir::{flush, in_place, interrupted, operation_marker};
+use crate::data_dir::{flush, in_place, interrupted, mounts, operation_marker};
 use crate::operations::private_server::{NO_SUBSCRIPTIONS, PrivateServer};
 use crate::operations::roles::{self, Password};
 use crate::operations::{custom_bootstrap, from_repository, initdb, unarchived_wal};
@@ -38,6 +38,7 @@ pub(crate) struct FirstLogin {
 /// Creates the cluster and its roles. PostgreSQL is stopped afterwards.
 pub async fn bootstrap(server: &Postgres, control: &OperationControl) -> Outcome<()> {
     require_replaceable(server, false)?;
+    mounts::require_none(server)?;
     interrupted::clear_staging(server)?;
     if is_incomplete(&server.options)? {
         keep_failed(server, &server.real_data_dir(), &is_data)?;

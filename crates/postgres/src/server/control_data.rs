@@ -1,10 +1,12 @@
 //! Reads what a data directory contains: the output of `pg_controldata`, `PG_VERSION` and the
 //! signal files.
 
+use super::entries::is_wal;
 use crate::process::error::Outcome;
 use crate::server::files;
 use crate::server::programs::ProgramOutput;
 use crate::settings::options::PostgresOptions;
+use crate::settings::paths::is_mount_point;
 use pgherd_postmaster::find_postmaster;
 use pgherd_state_file::names;
 use pgherd_types::postgres::ControlState;
@@ -179,7 +181,8 @@ pub fn is_empty(data_dir: &Path) -> std::io::Result<bool> {
         other => other?,
     };
     for entry in entries {
-        if is_data(&entry?.file_name()) {
+        let entry = entry?;
+        if is_data(&entry.file_name()) && !is_empty_wal_volume(&entry.path())? {
             return Ok(false);
         }
     }
@@ -190,6 +193,18 @@ pub fn is_empty(data_dir: &Path) -> std::io::Result<bool> {
 /// which every ext4 volume has.
 pub fn is_data(name: &OsStr) -> bool {
     !name.as_bytes().starts_with(b".") && name != "lost+found"
+}
+
+fn is_empty_wal_volume(path: &Path) -> std::io::Result<bool> {
+    if !path.ends_with("pg_wal") || path.is_symlink() || !is_mount_point(&fs::canonicalize(path)?) {
+        return Ok(false);
+    }
+    for entry in fs::read_dir(path)? {
+        if is_wal(&entry?.file_name()) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 #[cfg(test)]
