@@ -153,6 +153,18 @@ def test_a_new_member_with_a_wal_volume_is_reinitialized_without_space_for_a_sec
             standby.stop()
 
 
+def test_an_interrupted_reinit_leaves_nothing_on_the_wal_volume(pair: UpgradeCluster) -> None:
+    (standby,) = pair.others(pair.leader())
+    standby.overrides = {"postgresql": {"basebackup": [{"max-rate": "100k"}]}}
+    with volume_on_pg_wal(pair, standby) as wal:
+        pair.run("reinit", pair.scope, standby.name, "--force")
+        wait_until("the clone receives WAL", lambda: [*wal.glob(".pgherd*/0*")])
+        standby.kill_agent()
+        standby.start()
+        pair.wait_settled(OLD)
+        assert not [*wal.glob(".pgherd*")]
+
+
 def test_a_clone_can_be_compressed_on_the_server(pair: UpgradeCluster) -> None:
     primary = pair.leader()
     (standby,) = pair.others(primary)

@@ -5,7 +5,7 @@
 use crate::data_dir::attempt::{Attempt, LastServer};
 use crate::data_dir::moving::{self, move_entries, move_selected, move_to_new, relink};
 use crate::data_dir::outside::{External, externals, inside, possible_externals};
-use crate::data_dir::removal::{remove_entry, remove_plainly, remove_server_files};
+use crate::data_dir::removal::{remove_entry, remove_if, remove_plainly, remove_server_files};
 use crate::data_dir::tree::{Selection, Tree};
 use crate::process::error::{Outcome, Tried};
 use crate::server::entries::{is_staged, is_wal, is_wal_cache};
@@ -52,8 +52,13 @@ pub(crate) fn remove_externals(dir: &Path, other: Option<&Path>, attempt: Attemp
             continue;
         }
         let name = external.target.file_name().unwrap_or_default();
-        if is_staged(&name.to_string_lossy()) || attempt.owns(dir, &external)? {
+        let is_staged = is_staged(&name.to_string_lossy());
+        if is_staged || attempt.owns(dir, &external)? {
             clear(&external.place, external.is_wal())?;
+        }
+        if is_staged {
+            // Removes the directory if it is empty now.
+            remove_if(&external.target, |_| Ok(false))?;
         }
     }
     Ok(())
