@@ -55,6 +55,18 @@ pub(crate) fn retire(server: &Postgres, replaced: &Path, place: &Path) {
     }
 }
 
+/// Like `retire`, if `place` has been in use. It has received the member's certificates and keys,
+/// so those that differ have been renewed since.
+pub(crate) fn retire_outdated(server: &Postgres, replaced: &Path, place: &Path) -> Outcome<()> {
+    for (path, _) in Tree::read(replaced, |it| Entry::of(it.as_os_str()) == Entry::Other)?.files {
+        if is_credential(&replaced.join(&path)) && is_credential(&place.join(&path)) {
+            files::remove(&replaced.join(path))?;
+        }
+    }
+    retire(server, replaced, place);
+    Ok(())
+}
+
 fn report(dir: &Path, kept: &[PathBuf]) {
     if let Some(first) = kept.first() {
         log_warning!(

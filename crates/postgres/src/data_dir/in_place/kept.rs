@@ -42,7 +42,7 @@ pub fn discard(server: &Postgres) -> Outcome<()> {
         serde_json::from_slice(&text).tried(|| format!("read {}", record.display()))?;
     if kept.iter().all(|(_, dir)| find_postmaster(dir).is_none()) {
         for (place, dir) in &kept {
-            own_files::retire(server, dir, place);
+            own_files::retire_outdated(server, dir, place)?;
         }
     }
     files::remove(&record)

@@ -274,3 +274,16 @@ fn links_in_the_directories_of_postgresql_are_found() {
         ["base/pgsql_tmp", "global/notes.txt", "pg_xact"].map(PathBuf::from)
     );
 }
+
+#[test]
+fn a_kept_directory_does_not_replace_a_renewed_key() {
+    let home = TestDir::new();
+    let (dir, kept) = (home.path().join("data"), home.path().join("data.old"));
+    let server = Postgres::open(PostgresOptions::new("a".into(), "s", &dir)).unwrap();
+    let renewed = [("PG_VERSION", "15"), ("server.key", SOURCE_KEY)];
+    write(&kept, &[("PG_VERSION", "15"), ("server.key", OWN_KEY)]);
+    write(&dir, &renewed);
+    retire_outdated(&server, &kept, &dir).unwrap();
+    assert_contents(&dir, &renewed);
+    assert!(!kept.exists());
+}
