@@ -67,8 +67,22 @@ impl<'a> MemberRules<'a> {
             .copied()
     }
 
-    /// Assumes that the upstream would follow this member, with the same replication role. The
-    /// upstream of a standby cluster may belong to another cluster.
+    /// `own_host` is set if this standby is streaming. If the rules do not match that address either,
+    /// a proxy or NAT may change the members' addresses.
+    fn may_admit(&self, user: &str, host: &str, own_host: Option<&str>) -> bool {
+        let own_rules = || self.matching(REPLICATION, user);
+        let is_translated =
+            own_host.is_some_and(|own| own_rules().all(|it| admits(it, own) == Some(false)));
+        // A rule for exactly that host may name its own role.
+        let has_own_role = |rule: &&AccessRule| {
+            rule.address == host && rule.databases.iter().any(|it| it == REPLICATION)
+        };
+        own_rules().any(|it| is_translated || admits(it, host) != Some(false))
+            || self.0.iter().any(has_own_role)
+    }
+
+    /// Assumes that the upstream would follow this member. The upstream of a standby cluster may
+    /// belong to another cluster.
     pub fn check_replication(&self, server: &Inputs, replication: &Replication) -> Option<Finding> {
         let options = &server.options;
         let user = options.user_of(&options.replication);
@@ -78,10 +92,10 @@ impl<'a> MemberRules<'a> {
             .as_deref()
             .filter(|_| is_member)
             .unwrap_or("another host");
-        if self
-            .matching(REPLICATION, &user)
-            .any(|rule| admits(rule, host) != Some(false))
-        {
+        let own_host = replication
+            .is_replaying_stream
+            .then_some(&*options.connect_host);
+        if self.may_admit(&user, host, own_host) {
             return None;
         }
         let text = err!(
@@ -108,4 +122,29 @@ fn admits(rule: &AccessRule, host: &str) -> Option<bool> {
             _ => false,
         },
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proxy_and_a_role_for_each_member_are_not_reported() {
+        let (upstream, own, proxy) = ("10.0.0.1", "10.0.0.2", "10.0.0.9");
+        let may_admit = |rules: &[(&str, &str)]| {
+            let rules = Vec::from_iter(rules.iter().map(|&(user, address)| AccessRule {
+                databases: vec![REPLICATION.into()],
+                users: vec![user.into()],
+                address: address.into(),
+                netmask: Some("255.255.255.255".into()),
+                method: "md5".into(),
+            }));
+            MemberRules(rules.iter().collect()).may_admit("own", upstream, Some(own))
+        };
+        assert!(may_admit(&[("own", proxy)]));
+        assert!(may_admit(&[("own", own), ("other", upstream)]));
+        assert!(!may_admit(&[("own", own)]));
+        assert!(!may_admit(&[("other", proxy)]));
+        assert!(!may_admit(&[]));
+    }
 }
