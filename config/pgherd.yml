@@ -126,6 +126,7 @@ postgresql:
     - host replication replicator 127.0.0.1/32 scram-sha-256
     - host replication replicator 0.0.0.0/0 scram-sha-256
   # pg_ident: []                 # replaces pg_ident.conf
+  # pg_hosts: []                 # replaces pg_hosts.conf, since PostgreSQL 19
   # parameters_replica: {}       # parameters while a replica; also _primary and _standby_leader
   # pg_hba_primary: []           # replaces pg_hba.conf while the primary; also pg_ident_<role>
   # recovery_conf: {}            # restore_command and other recovery parameters

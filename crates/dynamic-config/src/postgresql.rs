@@ -23,6 +23,8 @@ pub struct PostgresqlSection {
     pub pg_hba: Vec<String>,
     /// Lines of `pg_ident.conf`. If it is empty, the file is not changed.
     pub pg_ident: Vec<String>,
+    /// Lines of `pg_hosts.conf`. If it is empty, the file is not changed.
+    pub pg_hosts: Vec<String>,
     /// Role-specific overrides.
     pub roles: BTreeMap<RoleClass, Overlay>,
     /// The user's scripts.
@@ -59,6 +61,9 @@ pub(crate) fn read(section: &Section<'_>, before: &PostgresqlSection) -> Postgre
             .unwrap_or_default(),
         pg_ident: section
             .texts(&["pg_ident"], Some(&before.pg_ident))
+            .unwrap_or_default(),
+        pg_hosts: section
+            .texts(&["pg_hosts"], Some(&before.pg_hosts))
             .unwrap_or_default(),
         roles: roles(section, &before.roles),
         scripts: Scripts::read(section, &before.scripts),
@@ -110,6 +115,7 @@ fn roles(
             parameters: parameters(section, &key("parameters"), before.parameters.as_ref()),
             pg_hba: section.texts(&[&key("pg_hba")], before.pg_hba.as_ref()),
             pg_ident: section.texts(&[&key("pg_ident")], before.pg_ident.as_ref()),
+            pg_hosts: section.texts(&[&key("pg_hosts")], before.pg_hosts.as_ref()),
         };
         (role, overlay)
     };

@@ -32,6 +32,8 @@ pub struct Overlay {
     pub pg_hba: Option<Vec<String>>,
     /// Replaces `pg_ident`.
     pub pg_ident: Option<Vec<String>>,
+    /// Replaces `pg_hosts`.
+    pub pg_hosts: Option<Vec<String>>,
 }
 
 impl Overlay {
@@ -41,6 +43,7 @@ impl Overlay {
             parameters: self.parameters.or(other.parameters),
             pg_hba: self.pg_hba.or(other.pg_hba),
             pg_ident: self.pg_ident.or(other.pg_ident),
+            pg_hosts: self.pg_hosts.or(other.pg_hosts),
         }
     }
 

@@ -229,6 +229,15 @@ fn rows() -> Vec<Row> {
         ]
         .map(list),
     );
+    rows.extend(
+        [
+            "postgresql.pg_hosts",
+            "postgresql.pg_hosts_primary",
+            "postgresql.pg_hosts_replica",
+            "postgresql.pg_hosts_standby_leader",
+        ]
+        .map(list),
+    );
     rows.extend(["postgresql.pg_ident_primary", "postgresql.pg_ident_replica"].map(list));
     rows.extend(
         [

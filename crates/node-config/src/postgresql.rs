@@ -70,6 +70,8 @@ pub struct Postgresql {
     pub pg_hba: Option<Vec<String>>,
     /// All lines of `pg_ident.conf`. `None` means that the agent does not write the file.
     pub pg_ident: Option<Vec<String>>,
+    /// All lines of `pg_hosts.conf`. `None` means that the agent does not write the file.
+    pub pg_hosts: Option<Vec<String>>,
     /// Recovery parameters of standbys, such as `restore_command`. `None` means that those of the
     /// dynamic configuration are used.
     pub recovery_conf: Option<Vec<(String, String)>>,
@@ -153,6 +155,7 @@ pub fn read(section: Section) -> Result<Postgresql, SettingsError> {
         default_parameters: section.parameters("default_parameters")?,
         pg_hba: section.texts("pg_hba")?,
         pg_ident: section.texts("pg_ident")?,
+        pg_hosts: section.texts("pg_hosts")?,
         recovery_conf: match section.raw("recovery_conf") {
             None => None,
             Some(_) => Some(section.parameters("recovery_conf")?),

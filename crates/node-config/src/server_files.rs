@@ -108,6 +108,7 @@ pub fn overlays(section: &Section) -> Result<BTreeMap<RoleClass, Overlay>, Setti
             parameters,
             pg_hba: section.texts(&key("pg_hba"))?,
             pg_ident: section.texts(&key("pg_ident"))?,
+            pg_hosts: section.texts(&key("pg_hosts"))?,
         };
         if overlay != Overlay::default() {
             overlays.insert(role, overlay);

@@ -14,6 +14,7 @@ pub(crate) mod config_backup;
 pub mod config_paths;
 pub mod debian;
 pub mod first_commits;
+mod hosts_file;
 pub(crate) mod hot_standby;
 pub(crate) mod last_options;
 pub mod parameter_check;
@@ -157,6 +158,7 @@ fn write_files(
     changed |= auto_conf::apply_archive_suspension(server, dir)?;
     let replaced = access_files::write(server, &paths, config)?;
     changed |= !replaced.is_empty();
+    changed |= hosts_file::write(server, config, dir)?;
     Ok(Written { changed, replaced })
 }
 
@@ -244,6 +246,9 @@ pub(crate) fn parameters(
             .users_own(config, file.parameter(), &ours)
             .unwrap_or(ours);
         all.insert(file.parameter().to_owned(), path.display().to_string());
+    }
+    if let Some(path) = hosts_file::path(&final_paths, config, dir) {
+        all.insert(hosts_file::PARAMETER.to_owned(), path.display().to_string());
     }
     if dir == server.options.data_dir && final_paths.is_outside() {
         all.insert("data_directory".to_owned(), dir.display().to_string());

@@ -121,6 +121,7 @@ pub fn postgres(settings: &NodeSettings) -> PostgresOptions {
         application: from.application.as_ref().map(credentials),
         pg_hba: from.pg_hba.clone().unwrap_or_default(),
         pg_ident: from.pg_ident.clone().unwrap_or_default(),
+        pg_hosts: from.pg_hosts.clone().unwrap_or_default(),
         recovery_conf: from
             .recovery_conf
             .as_ref()

@@ -256,7 +256,8 @@ classify! {
             replica_methods => replica_methods,
         }
         reloadable: {
-            superuser, replication, rewind, parameters, pg_hba, pg_ident, recovery_conf, overlays,
+            superuser, replication, rewind, parameters, pg_hba, pg_ident,
+            pg_hosts, recovery_conf, overlays,
             basebackup, create_replica_methods, rewind_options, use_unix_socket,
             use_unix_socket_repl, krbsrvname, pg_ctl_timeout, scripts, after_upgrade, tls,
             default_parameters, application,

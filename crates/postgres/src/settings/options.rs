@@ -70,6 +70,8 @@ pub struct PostgresOptions {
     pub pg_hba: Vec<String>,
     /// `postgresql.pg_ident`; empty leaves the file to the user.
     pub pg_ident: Vec<String>,
+    /// `postgresql.pg_hosts`; empty leaves the file to the user.
+    pub pg_hosts: Vec<String>,
     /// `postgresql.recovery_conf`, if it is in the local configuration.
     pub recovery_conf: Option<BTreeMap<String, String>>,
     /// `parameters_<role>`, `pg_hba_<role>` and `pg_ident_<role>` of the local configuration.
@@ -151,6 +153,7 @@ impl PostgresOptions {
             parameters: BTreeMap::new(),
             pg_hba: Vec::new(),
             pg_ident: Vec::new(),
+            pg_hosts: Vec::new(),
             recovery_conf: None,
             overlays: BTreeMap::new(),
             initdb: Vec::new(),

@@ -24,6 +24,8 @@ pub struct ServerConfig {
     pub pg_hba: Vec<String>,
     /// Lines of `pg_ident.conf`; empty leaves the file alone.
     pub pg_ident: Vec<String>,
+    /// Lines of `pg_hosts.conf`; empty leaves the file alone.
+    pub pg_hosts: Vec<String>,
     /// Recovery parameters of the user (`restore_command`, …).
     pub recovery: BTreeMap<String, String>,
     /// Overrides that apply only in one role.
@@ -119,6 +121,7 @@ impl ServerConfig {
             parameters,
             pg_hba: local_or(&options.pg_hba, &shared.pg_hba),
             pg_ident: local_or(&options.pg_ident, &shared.pg_ident),
+            pg_hosts: local_or(&options.pg_hosts, &shared.pg_hosts),
             recovery,
             overlays: overlays(options, &shared.roles, findings),
             is_synchronous: settings.sync_mode() != SyncMode::Off,
@@ -158,6 +161,7 @@ impl ServerConfig {
             .extend(overlay.parameters.unwrap_or_default());
         config.pg_hba = overlay.pg_hba.unwrap_or(config.pg_hba);
         config.pg_ident = overlay.pg_ident.unwrap_or(config.pg_ident);
+        config.pg_hosts = overlay.pg_hosts.unwrap_or(config.pg_hosts);
         config
     }
 }

@@ -521,6 +521,7 @@ async fn role_specific_parameters_apply_on_a_role_change() {
         parameters: Some([("work_mem".to_owned(), work_mem.to_owned())].into()),
         pg_hba: hba,
         pg_ident: None,
+        pg_hosts: None,
     };
     let only_on_primary = of
         .pg_hba

@@ -162,6 +162,8 @@ fn reload_cases() -> Vec<(&'static str, Value)> {
                 "pg_hba": lines, "pg_hba_primary": lines, "pg_hba_replica": lines,
                 "pg_hba_standby_leader": lines, "pg_ident": maps, "pg_ident_primary": maps,
                 "pg_ident_replica": maps, "pg_ident_standby_leader": maps,
+                "pg_hosts": maps, "pg_hosts_primary": maps, "pg_hosts_replica": maps,
+                "pg_hosts_standby_leader": maps,
                 "default_parameters": parameters, "authentication.application": {"username": "other"},
             }),
         ),
