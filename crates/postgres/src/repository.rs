@@ -267,6 +267,11 @@ impl<'a> Repository<'a> {
         if std::fs::copy(self.work.join(UNARCHIVED).join(name), to).is_ok() {
             return set_owner(to, self.postgres.run_as);
         }
+        self.download(name, to, data_dir)
+    }
+
+    /// Like `fetch`, but ignores the files that this member has saved.
+    fn download(&self, name: &str, to: &Path, data_dir: &Path) -> Outcome<()> {
         let mut command = self.command("archive-get");
         command
             .args([&path_argument(data_dir), "--no-archive-async", name])

@@ -12,10 +12,12 @@ use super::records::{Kind, Record};
 use super::skeleton::Skeleton;
 use super::{Repository, time_text};
 use crate::data_dir::outside::recorded_wal;
+use crate::data_dir::removal::remove_entry;
 use crate::data_dir::segment_copies::holds_more_wal;
 use crate::data_dir::wal_files::WalFiles;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::control_data::ControlFile;
+use crate::server::files;
 use crate::settings::backup::UNARCHIVED;
 use pgherd_types::{
     Bound, Error, Lsn, RecoveryEnd, RestorePoint, RestoreTarget, SystemId, Timeline, WallTime, err,
@@ -103,8 +105,32 @@ impl<'a> Contents<'a> {
         {
             *wal = recorded;
         }
+        if tail == Tail::Partial {
+            contents.drop_shorter_copies(|name, to| {
+                repository.download(name, to, &contents.system_dir()?)
+            })?;
+        }
         contents.add_local(tail)?;
         Ok(contents)
+    }
+
+    /// A saved partial segment hides the archive's, which another member may have uploaded.
+    fn drop_shorter_copies(&self, download: impl Fn(&str, &Path) -> Outcome<()>) -> Outcome<()> {
+        for saved in files::entries(&self.repository.work.join(UNARCHIVED))? {
+            let name = saved.file_name().to_string_lossy().into_owned();
+            if !self.archive.has_partial(&name) {
+                continue;
+            }
+            let dir = self.repository.temporary()?;
+            let archived = dir.path().join(&name).with_extension("");
+            download(&name, &archived)?;
+            if holds_more_wal(&archived, &saved.path())
+                .tried(|| format!("compare the copies of {name}"))?
+            {
+                remove_entry(&saved.path())?;
+            }
+        }
+        Ok(())
     }
 
     fn add_local(&mut self, tail: Tail) -> Outcome<()> {

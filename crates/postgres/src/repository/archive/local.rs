@@ -57,16 +57,22 @@ impl Archive {
                 self.add_file(&name, &path)?;
             } else if tail == Tail::Partial {
                 let name = format!("{name}.partial");
-                if self
-                    .segment(timeline, number)
-                    .is_some_and(|it| it.is_partial)
-                {
+                if self.has_partial(&name) {
                     return Ok(Some((name, path)));
                 }
                 self.add_file(&name, &path)?;
             }
         }
         Ok(None)
+    }
+
+    pub fn has_partial(&self, name: &str) -> bool {
+        let position = name
+            .strip_suffix(".partial")
+            .and_then(|it| timeline_in(it).zip(super::number_in(it, self.files.segment)));
+        position
+            .and_then(|(timeline, number)| self.segment(timeline, number))
+            .is_some_and(|it| it.is_partial)
     }
 
     pub fn replace_partial(&mut self, name: &str, path: &Path) -> Outcome<()> {

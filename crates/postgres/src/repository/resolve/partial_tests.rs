@@ -65,6 +65,13 @@ fn the_index_has_the_longer_copy() {
             };
             contents.add_local(Tail::Partial).unwrap();
             assert!(fs::read(&contents.archive.local[PARTIAL]).unwrap() == segment(3));
+
+            let download = |_: &str, to: &Path| fs::write(to, segment(local)).tried(String::new);
+            contents.drop_shorter_copies(download).unwrap();
+            assert_eq!(
+                unarchived_wal::dir(server).join(PARTIAL).exists(),
+                earlier > local
+            );
         });
     }
 }
