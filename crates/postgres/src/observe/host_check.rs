@@ -79,7 +79,12 @@ pub async fn find_unlogged_tables(
     all.sort_by_key(|(.., modified_at)| Reverse(*modified_at));
     for (name, ..) in all {
         if let Ok(session) = Session::open_in(&name, options, &address, STATEMENT_TIMEOUT).await {
-            found.extend(session.column(database::UNLOGGED_TABLES).await?);
+            found.extend(
+                session
+                    .column(database::UNLOGGED_TABLES)
+                    .await
+                    .unwrap_or_default(),
+            );
         }
     }
     Ok(())
