@@ -19,7 +19,8 @@ pub enum Exemption {
     LeaseJustRevoked,
     /// S2: all members have given a failsafe acknowledgement.
     FailsafePrimary,
-    /// S2: a command runs after an early failover has replaced the node.
+    /// S2: a command runs after an early failover has replaced the node. S11: a delayed write
+    /// creates the `sync` object, which the acquire could not.
     LateCommand,
     /// S3, S5: a primary that is exempt from S1 acknowledges a commit.
     UnguaranteedCommit,
@@ -47,7 +48,8 @@ pub enum Exemption {
     UnknownTimeline,
     /// L2: the member has diverged and may not be repaired.
     PermanentDivergence,
-    /// L4: the agent has not yet observed the free lock, the synchronous mode or its server.
+    /// L4: the agent has not yet observed the free lock, the synchronous mode, its server, or
+    /// that the synchronous standby is ineligible.
     UninformedAgent,
     /// L4: the member has given a failsafe acknowledgement, or may have before a reboot.
     FailsafeAck,

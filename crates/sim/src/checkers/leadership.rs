@@ -122,6 +122,7 @@ impl World {
         let is_unlisted = self.is_missing_from_failsafe_key(n);
         let exemptions = [
             (!self.is_informed(n), Exemption::UninformedAgent),
+            (self.sees_stale_candidate(n), Exemption::UninformedAgent),
             (is_unlisted, Exemption::NotInFailsafeKey),
             (self.is_bound_by_failsafe(n), Exemption::FailsafeAck),
             (self.backs_off(n), Exemption::PromotionBackoff),
@@ -160,6 +161,23 @@ impl World {
             && evidence.shows_no_leader()
             && !evidence.dcs_is_lost
             && evidence.sync_mode == self.sync.mode
+    }
+
+    /// In mode `on`, node `n` does not stand in for a member whose key still shows it as eligible.
+    fn sees_stale_candidate(&self, n: usize) -> bool {
+        let (cluster, name) = (&self.etcd.cluster, |m: usize| &self.nodes[m].me.name);
+        let is_listed = |m| {
+            cluster
+                .sync
+                .active()
+                .is_some_and(|it| it.has_member(&name(m).into()))
+        };
+        let is_stale = |m| {
+            !self.is_well_connected(m) && cluster.doc_of(name(m)).is_some_and(|it| it.is_eligible())
+        };
+        self.sync.mode == SyncMode::On
+            && !is_listed(n)
+            && (0..self.nodes.len()).any(|m| is_listed(m) && is_stale(m))
     }
 
     /// A failsafe acknowledgement keeps a member out of elections until it expires. After a reboot
@@ -240,17 +258,11 @@ impl World {
                 && self.held(*m) <= self.held(n)
         };
         let enough = (0..self.nodes.len()).filter(votes).count() >= key.quorum as usize;
-        // In mode `on`, another standby stands in only if the member key shows the need.
-        let can_report = |m: usize| {
-            let published = self.etcd.cluster.members.get(&self.nodes[m].me.name);
-            self.is_well_connected(m) || published.is_some_and(|it| !it.doc.is_eligible())
-        };
         // With a quorum of 0 every member of the key has every commit, and so has any standby with
         // as much WAL.
         let vouches = |m: usize| {
             member(m)
                 && self.is_temporarily_ineligible(m)
-                && (self.sync.mode != SyncMode::On || can_report(m))
                 && self.nodes[m].pg.in_recovery
                 && self.responds_to_probe(m, n)
                 && self.held(m) <= self.held(n)

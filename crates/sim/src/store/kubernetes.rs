@@ -2,6 +2,7 @@
 
 use super::takeover::Incomplete;
 use super::{Basis, Response, Sent};
+use crate::checkers::exemptions::Exemption;
 use crate::etcd::{Reply, Request};
 use crate::mutants::InjectedBug;
 use crate::world::{Ev, World};
@@ -211,7 +212,11 @@ impl World {
         }
         server.versions.sync += 1;
         let is_unfenced = std::mem::take(&mut server.is_sync_unfenced);
-        if let Some(successor) = successor.filter(|_| server.is_confirmed && !is_unfenced) {
+        if let Some(successor) = successor.filter(|_| server.is_confirmed) {
+            if is_unfenced {
+                self.note_exemption(Exemption::LateCommand);
+                return reply;
+            }
             self.fail(format!(
                 "S11: n{} changes the sync key after n{} has acquired the leader lock",
                 n + 1,
