@@ -67,12 +67,10 @@ impl<'a> MemberRules<'a> {
             .copied()
     }
 
-    /// `own_host` is set if this standby is streaming. If the rules do not match that address either,
-    /// a proxy or NAT may change the members' addresses.
-    fn may_admit(&self, user: &str, host: &str, own_host: Option<&str>) -> bool {
+    /// If the rules do not match `own_host` either, a proxy or NAT may change the addresses.
+    fn may_admit(&self, user: &str, host: &str, own_host: &str) -> bool {
         let own_rules = || self.matching(REPLICATION, user);
-        let is_translated =
-            own_host.is_some_and(|own| own_rules().all(|it| admits(it, own) == Some(false)));
+        let is_translated = own_rules().all(|it| admits(it, own_host) == Some(false));
         // A rule for exactly that host may name its own role.
         let has_own_role = |rule: &&AccessRule| {
             rule.address == host && rule.databases.iter().any(|it| it == REPLICATION)
@@ -92,10 +90,8 @@ impl<'a> MemberRules<'a> {
             .as_deref()
             .filter(|_| is_member)
             .unwrap_or("another host");
-        let own_host = replication
-            .is_replaying_stream
-            .then_some(&*options.connect_host);
-        if self.may_admit(&user, host, own_host) {
+
+        if self.may_admit(&user, host, &options.connect_host) {
             return None;
         }
         let text = err!(
@@ -139,7 +135,7 @@ mod tests {
                 netmask: Some("255.255.255.255".into()),
                 method: "md5".into(),
             }));
-            MemberRules(rules.iter().collect()).may_admit("own", upstream, Some(own))
+            MemberRules(rules.iter().collect()).may_admit("own", upstream, own)
         };
         assert!(may_admit(&[("own", proxy)]));
         assert!(may_admit(&[("own", own), ("other", upstream)]));
