@@ -11,8 +11,8 @@ use std::sync::Arc;
 /// The node index that represents the remote primary.
 pub const REMOTE: usize = usize::MAX;
 pub const HOST: &str = "remote";
-/// The clusters do not share timeline reservations, so remote timeline IDs are kept far from the
-/// local ones.
+/// The first remote timeline is far from the local ones. Each remote failover takes the next ID,
+/// which this cluster could take too.
 const TIMELINES_APART: u32 = 1000;
 
 #[derive(Debug, Default)]
@@ -61,8 +61,7 @@ impl World {
                 data.wal_end += self.setup.write_bytes;
                 if fails_over {
                     let lost = self.rng.below(3 * self.setup.write_bytes);
-                    data.wal_end = (data.wal_end - lost).max(self.remote.begun_at);
-                    promote(&mut data);
+                    data.wal_end = (data.wal_end - lost).max(self.remote.begun_at); promote(&mut data, 1);
                     self.trace.line(self.now, || {
                         format!(
                             "the remote primary fails over to timeline {}",
@@ -91,7 +90,7 @@ impl World {
         if !self.nodes.iter().all(safe) {
             return None;
         }
-        promote(&mut data);
+        promote(&mut data, TIMELINES_APART);
         self.remote.begun_at = data.wal_end;
         self.trace.count("happened:remote promotion");
         self.trace.line(self.now, || {
@@ -174,7 +173,7 @@ impl World {
     }
 }
 
-fn promote(data: &mut Data) {
+fn promote(data: &mut Data, step: u32) {
     let mut history = data.history.to_vec();
     history.push(HistoryRow {
         timeline: data.timeline,
@@ -184,7 +183,7 @@ fn promote(data: &mut Data) {
         new_leader: None,
     });
     data.history = Arc::new(history);
-    data.timeline = Timeline(data.timeline.0 + TIMELINES_APART);
+    data.timeline = Timeline(data.timeline.0 + step);
     data.wal_end += CHECKPOINT_BYTES;
     (data.checkpoint, data.min_recovery) = ((data.timeline, data.wal_end), (Timeline(0), 0));
 }
