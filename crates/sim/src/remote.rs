@@ -61,7 +61,8 @@ impl World {
                 data.wal_end += self.setup.write_bytes;
                 if fails_over {
                     let lost = self.rng.below(3 * self.setup.write_bytes);
-                    data.wal_end = (data.wal_end - lost).max(self.remote.begun_at); promote(&mut data, 1);
+                    data.wal_end = (data.wal_end - lost).max(self.remote.begun_at);
+                    promote(&mut data, 1);
                     self.trace.line(self.now, || {
                         format!(
                             "the remote primary fails over to timeline {}",

@@ -312,6 +312,11 @@ fn a_delayed_standby_is_not_kept() {
     for Member { name, doc, .. } in cluster.members.values_mut() {
         doc.backup = Some(Default::default());
         doc.replication_state = Some("streaming".into());
+        doc.role = Some(if name.as_str() == "a" {
+            Role::Primary
+        } else {
+            Role::Replica
+        });
         doc.delays_replay = name.as_str() == "c";
     }
     let target = RestoreTarget {

@@ -418,7 +418,11 @@ fn a_renamed_member_is_recognized_by_its_former_name_in_the_key() {
     for mode in [SyncMode::On, SyncMode::Quorum] {
         check(renamed(alone(mode)), "Acquire", "Acquiring");
     }
-    check(alone(SyncMode::On), "Hold", "NotSynchronous");
+    check(
+        responses(alone(SyncMode::On), silent()),
+        "Hold",
+        "NotSynchronous",
+    );
     let left_over = |c: &mut Cluster| {
         let mut own = c.members[&MemberName::from("a")].clone();
         own.name = "old".into();

@@ -128,12 +128,13 @@ fn an_expired_lease_is_summarized_with_its_phases() {
 }
 
 #[test]
-fn a_lease_that_ends_during_a_switchover_was_released_only_if_the_leader_runs_patroni() {
+fn a_session_that_ends_during_a_switchover_was_released_only_if_the_leader_runs_patroni() {
     for (version, cause) in [
         (None, FailoverCause::Switchover),
         (Some("0.1.0".into()), FailoverCause::LeaseExpired),
     ] {
         let mut standby = Standby::with_lease_left(0);
+        standby.cluster.lock_end = Some(LockEnd::Expired);
         standby.reads(10, |cluster| leader(cluster).pgherd = version);
         standby.reads(10, switchover).reads(200, lease_ends);
         assert_eq!(standby.cause(), cause);
