@@ -26,7 +26,11 @@ pub struct HostReport {
 
 impl HostReport {
     pub fn unlogged_warning(&self) -> Option<String> {
-        let tables = self.unlogged_tables.join(", ");
+        // A published list has at most 20 names and the number of the others.
+        let tables = match self.unlogged_tables.split_at_checked(20) {
+            Some((first, [_, _, ..])) => format!("{}, and more", first.join(", ")),
+            _ => self.unlogged_tables.join(", "),
+        };
         (!tables.is_empty()).then(|| {
             format!("a leader change empties these unlogged tables and sequences: {tables}")
         })
