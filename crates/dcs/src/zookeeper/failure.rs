@@ -54,7 +54,7 @@ pub(super) fn from_code(code: Code, subject: &str) -> Failure {
     let cause = match code {
         NO_AUTH => err!(
             "permission denied",
-            hint = "set zookeeper.auth_data or zookeeper.cert to an identity that the ACL allows"
+            hint = "set zookeeper.auth_data or zookeeper.cert to an identity that the ACL allows, and use the same set_acls on all members"
         ),
         AUTH_FAILED => err!("authentication failed", hint = "check zookeeper.auth_data"),
         -124 => err!(
