@@ -2,14 +2,14 @@
 CARGO ?= cargo
 SEEDS ?= 20000
 SUITE = default
-NAME = failover
+NAME = switchover
 FORMAT = deb
 
 SUITES = default extended all contract explore nightly long walk versions packages image install \
 	alerts api backups busy chaos compat disks drivers hosts managed manual net restore smoke soak stores ui upgrade watchdog
 # Every suite that .ci/run omits, or those in ONLY.
 NIGHTLY = $(or $(ONLY),$(filter-out default extended all contract smoke nightly,$(SUITES)))
-BENCHMARKS = failover handover early idle defaults api etcd outage layouts disturbances pgbouncer workload
+BENCHMARKS = switchover failover handover early idle defaults api etcd outage layouts disturbances pgbouncer workload
 FORMATS = deb rpm archive image
 
 # Tests with real servers wait for capacity (crates/testkit/src/capacity.rs), so this is only an
@@ -198,7 +198,7 @@ bench-early:
 bench-idle:
 	MALLOC_ARENA_MAX=1 sh bench/run --only idle
 
-bench-api bench-defaults bench-disturbances bench-etcd bench-layouts bench-workload: bench-%:
+bench-api bench-defaults bench-disturbances bench-etcd bench-layouts bench-switchover bench-workload: bench-%:
 	PROGRAM=$*.py sh bench/run
 
 bench-outage:

@@ -6,7 +6,7 @@ from html import escape
 
 from bench import report
 from bench.cli import log
-from bench.outage.layouts import LAYOUTS
+from bench.outage.layouts import LAYOUTS, SWITCHOVER_WITH_DEFAULTS
 from bench.outage.outages import OUTAGES
 from bench.outage.page import NO_ERROR, label_of
 from harness.paths import REPOSITORY
@@ -16,7 +16,7 @@ IMAGE = REPOSITORY / "docs/images/downtime.svg"
 TITLE = "Write downtime through HAProxy"
 # The two lines of each caption, by the name of the outage or layout. The README quotes only these rows.
 CAPTIONS = {
-    "switchover": ("Planned switchover", "three databases"),
+    "init_switchover": ("Planned switchover", "three databases"),
     "large_postgres": ("PostgreSQL crashes", "2 GB of WAL to replay"),
     "init": ("The primary loses power", "three databases"),
     "witness": ("The primary loses power", "two databases and a witness"),
@@ -39,7 +39,7 @@ class MissingFigure(Exception):
 def read_figures() -> dict[str, Figures]:
     """Returns the figures for each name in CAPTIONS."""
     rows: dict[str, Figures] = {}
-    for part, outages in (("outage", OUTAGES), ("layouts", LAYOUTS)):
+    for part, outages in (("outage", OUTAGES), ("layouts", LAYOUTS), ("switchover", [SWITCHOVER_WITH_DEFAULTS])):
         lines = [line.strip("| ").replace(NO_ERROR, "").split(" | ") for line in report.split_page(part)[1].splitlines() if line.startswith("|")]
         by_label = {cells[0]: dict(zip(lines[0], cells, strict=True)) for cells in lines}
         rows |= {outage.name: {product: by_label.get(label_of(outage), {}).get(product, "-") for product in COLORS} for outage in outages}

@@ -18,7 +18,9 @@ from harness.paths import make_scratch_dir, save_logs
 from harness.poolers import HAPROXY_PORT, PGBOUNCER_CONSOLE, running_haproxy, start_pgbouncer
 from harness.processes import Process, chown_to_postgres
 from harness.products import PGHERD, Product
+from harness.sites import SiteNetwork
 from harness.wait import wait_until
+from harness.workload import Workload, configure_for_workload
 
 CLIENT_HOST, CLIENT_NUMBER = "client", 50
 VIRTUAL_IP = f"{SUBNET}.200"
@@ -110,16 +112,22 @@ def running_cluster(create: Callable[[Path, Network], OutageCluster], setup: Set
     home = make_scratch_dir("outage")
     with contextlib.ExitStack() as stack:
         stack.callback(shutil.rmtree, home)
-        stack.callback(save_logs, home, logs)
-        cluster = create(home, stack.enter_context(Network()))
+        placement = {f"n{number}": site for number, site in enumerate(setup.sites, 1)} | {CLIENT_HOST: "clients"}
+        cluster = create(home, stack.enter_context(SiteNetwork(placement) if setup.sites else Network()))
+        if setup.has_workload:
+            configure_for_workload(cluster)
         cluster.client_host, cluster.disks = cluster.add_host(CLIENT_HOST, CLIENT_NUMBER), {}
         # No disk fails at production size, and a loop device would cache every page twice.
         for node in [] if setup is PRODUCTION else cluster.machines:
             disk = cluster.disks[node] = stack.enter_context(Disk(node.home / "disk", DISK_BYTES))
             node.data_dir = disk.path / "data"
+        # PostgreSQL's logs are on those disks.
+        stack.callback(save_logs, home, logs)
         stack.enter_context(cluster)
         stack.enter_context(running_haproxy(home, cluster.client_host, cluster.nodes))
         primary = cluster.wait_recovered()
         create_ledger(primary.conninfo())
         primary.query(f"CREATE USER {APPLICATION_USER} PASSWORD '{PASSWORD}' IN ROLE pg_read_all_stats; GRANT INSERT ON ledger TO {APPLICATION_USER}")
+        if setup.has_workload:
+            stack.enter_context(Workload(cluster))
         yield cluster

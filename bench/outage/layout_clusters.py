@@ -70,7 +70,7 @@ def create_cluster(product: Product, pgherd: Product, setup: Setup, home: Path, 
     match setup.store:
         case "init":
             if product == pgherd:
-                return GeneratedCluster(home, pgherd, setup.databases, network, setup.init_options)
+                return GeneratedCluster(home, pgherd, setup.databases, network, setup.init_options, setup.sites)
             return ColocatedEtcdCluster(home, product, pgherd, setup, network)
         case "etcd":
             return OutageCluster(*arguments, etcd_members=3)

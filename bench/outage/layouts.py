@@ -5,7 +5,7 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 
 from bench.outage.cluster import OutageCluster
-from bench.outage.outages import Outage, without_repair
+from bench.outage.outages import SWITCHOVER, Outage, without_repair
 from bench.outage.setups import ASYNCHRONOUS, DYNAMIC, Layout
 from harness.etcd import EtcdMember
 from harness.node import Node
@@ -69,6 +69,7 @@ def with_etcd_leader(outage: Outage) -> Outage:
 
 THREE = init_row("init", "three databases from `pgherd init`", 3)
 WITNESS = init_row("witness", "two databases and a witness from `pgherd init`", 2)
+SWITCHOVER_WITH_DEFAULTS = replace(SWITCHOVER, name="init_switchover", label=f"switchover, {THREE.label}", setup=THREE.setup)
 
 LAYOUTS = [
     THREE,

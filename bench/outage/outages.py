@@ -56,9 +56,9 @@ def without_repair(action: Action) -> Fault:
     return lambda cluster, primary: contextlib.nullcontext(action(cluster, primary))
 
 
-def request(primary: Node, path: str, body: object) -> None:
+def request(cluster: OutageCluster, primary: Node, path: str, body: object) -> None:
     """Status 503 means that the outcome is unknown. The clients still measure what happens."""
-    response = primary.rest.post(path, body).expect(200, 503)
+    response = cluster.rest_with_credentials(primary).post(path, body).expect(200, 503)
     assert not response.is_from_stand_in, f"the agent of {primary} is not running"
     if response.status == 503:
         log(f"{primary}: {response.request} returned 503: {response.text}")
@@ -66,7 +66,7 @@ def request(primary: Node, path: str, body: object) -> None:
 
 def switchover(cluster: OutageCluster, primary: Node) -> None:
     candidate = (cluster.synchronous_standbys() or cluster.others(primary))[0]
-    request(primary, "/switchover", {"leader": primary.name, "candidate": candidate.name})
+    request(cluster, primary, "/switchover", {"leader": primary.name, "candidate": candidate.name})
 
 
 def kill_backend(_: OutageCluster, primary: Node) -> None:
@@ -123,18 +123,19 @@ def lease_outage(name: str, label: str, fault: Fault) -> Outage:
 SWITCHOVER = Outage("switchover", "planned switchover", without_repair(switchover))
 POSTMASTER = Outage("postgres", "the postmaster is killed", without_repair(lambda _, primary: primary.kill_postmaster()))
 NODE = lease_outage("node", "all processes of the node are killed", without_repair(lambda _, primary: primary.kill()))
+POWER_LOSS = lease_outage("power", "the node loses power", power_loss)
 # Half as long again as `disk_stall_timeout`.
 DISK_LIMIT_S = 45
 
 # Within a setup, outages from which a cluster might not recover come last.
 OUTAGES = [
-    SWITCHOVER,
-    Outage("restart", "planned restart of the primary", without_repair(lambda _, primary: request(primary, "/restart", {}))),
+    replace(SWITCHOVER, published=False),
+    Outage("restart", "planned restart of the primary", without_repair(lambda cluster, primary: request(cluster, primary, "/restart", {}))),
     POSTMASTER,
     lease_outage("agent", "the agent is killed and not restarted", without_repair(lambda _, primary: primary.kill_agent())),
     NODE,
     lease_outage("frozen", "all processes of the node are frozen", frozen_node),
-    lease_outage("power", "the node loses power", power_loss),
+    POWER_LOSS,
     lease_outage("cut_etcd", "network partition between the primary and etcd", partition_from_etcd),
     lease_outage("cut_all", "network partition that isolates the primary", lambda cluster, primary: cluster.network.isolated(primary.name)),
     Outage("cut_replicas", "network partition between the primary and its replicas", partition_from_replicas, duration_s=5, slow_for=(PATRONI,)),
@@ -148,7 +149,7 @@ OUTAGES = [
         "disk_full", "the disk is full", full_disk,
         sustain=lambda cluster, primary: cluster.disks[primary].fill(), limit_s=DISK_LIMIT_S, intermittent=True, slow_for=(PATRONI,),
     ),
-    replace(SWITCHOVER, name="large_switchover", setup=PRODUCTION),
+    replace(SWITCHOVER, name="large_switchover", setup=PRODUCTION, published=False),
     Outage("large_backend", "a backend is killed", without_repair(kill_backend), setup=PRODUCTION, published=False),
     replace(POSTMASTER, name="large_postgres", setup=PRODUCTION),
     replace(NODE, name="large_node", setup=PRODUCTION, slow_for=(), published=False),

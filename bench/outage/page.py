@@ -16,7 +16,7 @@ from harness.products import PATRONI, PGHERD
 NO_ERROR = "†"
 # A round that exceeds the median by this factor and by a second is reported.
 OUTLIER_FACTOR = 1.5
-SETUP_LABELS = {"production": "production size", "asynchronous": "asynchronous"}
+SETUP_LABELS = {"production": "production size", "asynchronous": "asynchronous", "workload": "realistic workload"}
 
 
 def label_of(outage: Outage) -> str:

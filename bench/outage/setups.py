@@ -1,6 +1,6 @@
 """The kinds of cluster in which outages are measured."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal
 
 from harness.config import Config
@@ -15,6 +15,9 @@ PRODUCTION_PARAMETERS = {"shared_buffers": "3GB", "checkpoint_timeout": "1h", "m
 class Setup:
     name: str
     dynamic: Config
+    # The site of each machine. The sites and the clients are a slow round trip apart.
+    sites: tuple[str, ...] = field(default=(), kw_only=True)
+    has_workload: bool = field(default=False, kw_only=True)
 
 
 @dataclass(frozen=True)

@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Self
 
@@ -13,6 +14,7 @@ from harness.host import LOOPBACK, Host
 from harness.node import Node
 from harness.processes import Argument, unprivileged
 from harness.products import Product
+from harness.rest import RestClient
 from harness.wait import wait_until
 
 
@@ -110,6 +112,10 @@ class Cluster:
 
     def others(self, *nodes: Node) -> list[Node]:
         return [node for node in self.nodes if node not in nodes]
+
+    def rest_with_credentials(self, node: Node) -> RestClient:
+        authentication = self.node_config(node)["restapi"].get("authentication")
+        return replace(node.rest, credentials=authentication and (authentication["username"], authentication["password"]))
 
     def synchronous_standbys(self) -> list[Node]:
         """The standbys that the `sync` key names for the current leader."""

@@ -20,7 +20,6 @@ import subprocess
 import time
 import uuid
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 from typing import Self
 
 import psycopg
@@ -270,9 +269,7 @@ class Workload:
         primary = self._cluster.wait_healthy(TIMEOUT)
         # A slot from the bootstrap would need WAL that the standbys never had.
         slots = {SLOT: {"type": "logical", "database": "postgres", "plugin": "test_decoding"}}
-        authentication = self._cluster.node_config(primary)["restapi"].get("authentication")
-        rest = replace(primary.rest, credentials=authentication and (authentication["username"], authentication["password"]))
-        rest.request("PATCH", "/config", {"slots": slots}).expect(200)
+        self._cluster.rest_with_credentials(primary).request("PATCH", "/config", {"slots": slots}).expect(200)
         # Before PostgreSQL 17, a standby restarts once to get its copy. Later versions need an active consumer.
         has_slot = f"SELECT current_setting('server_version_num')::int >= 170000 OR EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = '{SLOT}')"
         for node in self._cluster.nodes:
