@@ -6,12 +6,16 @@ use crate::View;
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, Instant, StandbyNames, SyncKey, SyncName, SyncNames, SyncSeen, SyncSettings,
+    Cluster, Instant, Member, RunningServer, StandbyNames, SyncKey, SyncName, SyncNames, SyncSeen,
+    SyncSettings,
 };
 
 /// A standby that requests its removal is released after this time even without a replacement,
 /// because its own wait is bounded ([`super::duty`]).
 const REPLACEMENT_STANDBY_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// Replaying this much WAL is faster than the restart of a former primary.
+const REPLAY_BACKLOG_MAX_BYTES: u64 = 16 << 20;
 
 impl View {
     /// The planner's input; `None` until both the DCS and PostgreSQL have been observed.
@@ -58,6 +62,7 @@ impl View {
                 Some(since) if now >= since + grace::NEW_STANDBY_TIMEOUT => SyncNames::new(),
                 _ => self.leader_change.expected_standbys.clone(),
             },
+            caught_up: self.caught_up_standbys(cluster, running),
             no_commits_yet: running.in_recovery,
         };
         planned.reconnect_grace =
@@ -116,6 +121,32 @@ impl View {
         all_streaming
             && chosen.iter().any(requested_release)
             && view.members.iter().any(is_expected)
+    }
+
+    /// A standby publishes its position as soon as its primary has shut down. It can follow the next
+    /// timeline only after it has replayed all of that WAL.
+    fn caught_up_standbys(&self, cluster: &Cluster, running: &RunningServer) -> SyncNames {
+        let outage = self.leader_change.outage.as_ref();
+        let ended_on = outage
+            .and_then(|it| Some(it.wal_end?.0))
+            .filter(|it| running.in_recovery && running.timeline == Some(*it));
+        let Some((timeline, end)) = ended_on.zip(running.position()) else {
+            return SyncNames::new();
+        };
+        let has_all_wal = |it: &&Member| {
+            (it.doc.timeline, it.position()) == (Some(timeline), end)
+                && !it.doc.delays_replay
+                && !it.doc.has_foreign_data
+                && it
+                    .doc
+                    .replay_lsn
+                    .is_some_and(|lsn| end.ahead_of(lsn) <= REPLAY_BACKLOG_MAX_BYTES)
+        };
+        let others = cluster.other_members(&self.me.name);
+        others
+            .filter(has_all_wal)
+            .map(|it| SyncName::from(&it.name))
+            .collect()
     }
 
     fn sync_members(&self, now: Instant) -> BTreeMap<SyncName, SyncMember> {

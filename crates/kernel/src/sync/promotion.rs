@@ -5,8 +5,8 @@
 //! writes it one cycle later. Comparing the revision on which the election was based stops a second
 //! candidate, and a returning old leader no longer finds a key that lets it win alone. This is safe
 //! for three reasons: this node won under the old key, so it has every acknowledged commit; the new
-//! key guarantees no more than the old one did about the other members; and PostgreSQL waits for as
-//! many of them as that guarantee requires.
+//! key guarantees more than the old one only about members that have all WAL of this node; and
+//! PostgreSQL waits for as many of them as that guarantee requires.
 //!
 //! The first commits wait for a standby whenever one is known to be alive, and for one in a
 //! preferred site if possible. [`super::grace`] limits that wait, except in strict mode.
@@ -58,10 +58,17 @@ fn initial_state(
         .cloned()
         .collect();
     let members = old.voters.iter().chain(&old.leader);
-    let others: SyncNames = members
+    let mut others: SyncNames = members
         .filter(|name| **name != view.me && view.site_allows(name))
         .cloned()
         .collect();
+    if mode == SyncMode::On
+        && old.quorum == 0
+        && let Some(replacement) = replacement(view, &(&expected - &others))
+        && old.leader.as_ref().is_some_and(|it| others.remove(it))
+    {
+        others.insert(replacement);
+    }
     let guaranteeing = |quorum, voters: SyncNames| {
         let waits = Waits::of(voters.len() - quorum, voters.clone());
         (names_of(mode, waits), quorum, voters)
@@ -85,6 +92,15 @@ fn initial_state(
         false => Waits::of(1, expected),
     };
     (names_of(mode, waits), 0, SyncNames::new())
+}
+
+/// The standby that takes the place of the former leader, which would have to restart first.
+fn replacement(view: &SyncView, spare: &SyncNames) -> Option<SyncName> {
+    let members = view.members.iter().filter(|(name, it)| {
+        spare.contains(name) && view.caught_up.contains(name) && !it.nofailover
+    });
+    let (name, _) = members.rev().max_by_key(|(_, it)| it.sync_priority)?;
+    Some(name.clone())
 }
 
 #[cfg(test)]
@@ -212,5 +228,24 @@ mod tests {
             promoted(SyncMode::Off, false, key(4, "a", 0, &["b"])),
             ["delete 4", "user"]
         );
+    }
+
+    #[test]
+    fn a_standby_with_all_wal_replaces_the_former_leader() {
+        for strict in [false, true] {
+            let mut view = view("b", SyncMode::On);
+            view.expected = ["a", "c", "d"].map(SyncName::from).into();
+            view.members = view
+                .expected
+                .iter()
+                .map(|it| (it.clone(), Default::default()))
+                .collect();
+            (view.settings.strict, view.key) = (strict, key(4, "a", 0, &["b"]));
+            view.names = Some(StandbyNames::none());
+            view.caught_up.insert("d".into());
+            assert_eq!(play(view.clone()), ["names d", "key b 0 d"]);
+            view.members.get_mut(&"d".into()).unwrap().nofailover = true;
+            assert_eq!(play(view), ["names a", "key b 0 a"]);
+        }
     }
 }

@@ -36,6 +36,7 @@ pub fn view(me: &str, mode: SyncMode) -> SyncView {
         ready: ReadyMemory::default(),
         reconnect_grace: false,
         no_commits_yet: false,
+        caught_up: Default::default(),
     }
 }
 

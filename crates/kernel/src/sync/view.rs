@@ -94,6 +94,8 @@ pub struct SyncView {
     pub reconnect_grace: bool,
     /// Just before and after a promotion: the members that are known to be alive.
     pub expected: SyncNames,
+    /// Before a promotion: the running standbys that have all WAL of this node.
+    pub caught_up: SyncNames,
     /// This primary cannot have acknowledged a commit yet. False unless proven.
     pub no_commits_yet: bool,
 }

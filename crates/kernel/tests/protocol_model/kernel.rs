@@ -142,6 +142,10 @@ impl Protocol {
                 .filter(|it| node.role == Role::Elected && *it != me)
                 .map(name)
                 .collect(),
+            caught_up: (0..NODES)
+                .filter(|it| node.role == Role::Elected && cluster.nodes[*it].log == node.log)
+                .map(name)
+                .collect(),
             foreign: Default::default(),
             me: name(me),
             settings: self.settings(),

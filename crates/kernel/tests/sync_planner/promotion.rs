@@ -40,6 +40,7 @@ fn view(settings: SyncSettings, key: SyncKey, expected: SyncNames) -> SyncView {
         reconnect_grace: true,
         no_commits_yet: true,
         site: None,
+        caught_up: Default::default(),
     }
 }
 
@@ -98,18 +99,21 @@ fn no_promotion_loses_an_acknowledged_commit() {
             standbys,
         };
         let earlier = !lost_under(&key); // This node has these commits, or it would not have won.
-        for ((mode, strict), alive) in [SyncMode::On, SyncMode::Quorum]
+        for (((mode, strict), alive), caught_up) in [SyncMode::On, SyncMode::Quorum]
             .into_iter()
             .flat_map(|m| [(m, false), (m, true)])
             .flat_map(|it| (0..16).map(move |alive| (it, alive << 1)))
+            .flat_map(|it| [0, 0b00100, 0b11000].map(|caught_up| (it, caught_up)))
         {
             let settings = SyncSettings {
                 mode,
                 strict,
                 ..SyncSettings::default()
             };
-            let (first, names) =
-                prepare_promotion(view(settings, key.clone(), names(alive)), earlier);
+            let mut view = view(settings, key.clone(), names(alive));
+            view.caught_up = names(caught_up);
+            let earlier = earlier & commits(|holders| holders & caught_up == caught_up);
+            let (first, names) = prepare_promotion(view, earlier);
             assert_eq!(first.leader, Some("n0".into()));
             assert_eq!(
                 lost_under(&first) & acknowledged(&names),

@@ -153,7 +153,8 @@ prop_compose! {
             reconnect_grace,
             expected: Default::default(),
             no_commits_yet,
-        }
+caught_up: Default::default(),
+}
     }
 }
 

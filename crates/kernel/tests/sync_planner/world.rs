@@ -254,6 +254,7 @@ impl World {
         node.at.1 += 1;
         self.promoted = true;
         self.view.expected.clear();
+        self.view.caught_up.clear();
         if self.view.key.active().is_none() {
             self.acknowledged = node.at; // Earlier commits were not covered by any guarantee.
         }
@@ -317,6 +318,8 @@ impl World {
                 self.view.key.clone(),
                 self.view.settings,
             );
+            let level = self.nodes.iter().filter(|it| it.at == new);
+            self.view.caught_up = level.map(|it| it.name.clone()).collect();
             self.view.expected = peers.into_iter().map(|peer| peer.name).collect();
             self.nodes
                 .iter_mut()
@@ -469,5 +472,6 @@ fn fresh_view(me: SyncName, key: SyncSeen, settings: SyncSettings) -> SyncView {
         reconnect_grace: false,
         no_commits_yet: false,
         site: None,
+        caught_up: Default::default(),
     }
 }
