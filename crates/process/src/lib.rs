@@ -10,4 +10,6 @@ pub mod task;
 pub use mappings::runs_replaced_binary;
 pub use pid_fd::{PidFd, unwatchable_reason};
 pub use sockets::may_have_peer;
-pub use status::{Stat, age, arguments, descendants, parent, sleep_number, start_ticks};
+pub use status::{
+    Stat, age, arguments, descendants, parent, sleep_number, start_ticks, waits_for_events,
+};

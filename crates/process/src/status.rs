@@ -103,6 +103,12 @@ impl Stat {
     }
 }
 
+/// Whether the process sleeps in `epoll_wait`. False if Linux does not show that.
+pub fn waits_for_events(pid: i32) -> bool {
+    let function = proc_files::read_text(format!("/proc/{pid}/wchan"));
+    function.is_some_and(|it| it.starts_with("ep_poll") || it.starts_with("do_epoll_wait"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

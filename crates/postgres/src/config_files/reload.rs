@@ -92,9 +92,9 @@ pub(crate) async fn rewrite(
         Ok(session) => {
             check_access(server, &session, &replaced).await?;
             let has_reloaded = reload_and_wait(server, &session).await;
-            // A standby may be about to be promoted, and clients would wait for a new connection.
-            let is_standby = control_data::has_signal_file(&options.data_dir);
-            let keeps_connection = is_standby && is_monitoring && has_reloaded;
+            // During a promotion or a change of the synchronous standbys, clients would wait for a
+            // new connection.
+            let keeps_connection = is_monitoring && has_reloaded;
             if !keeps_connection || !replaced.is_empty() {
                 server.monitoring.mark_outdated();
             }

@@ -1,11 +1,10 @@
 //! Changes `synchronous_standby_names` through the configuration file and a reload.
 //!
 //! A change takes effect only when every process that uses the value has read it:
-//! - A new connection shows the value as soon as the postmaster has read the file. At that time
-//!   each process has received its signal.
-//! - Walsenders release commits by their own copy of the value. pgherd waits 100 ms for them,
-//!   except on a standby: there a walsender handles its signal before it can send a commit of the
-//!   promoted server and receive the acknowledgement.
+//! - The postmaster has sent each process its signal once it responds to a new connection.
+//! - Walsenders release commits by their own copy of the value. pgherd waits for them, except on a
+//!   standby: there a walsender handles its signal before it can send a commit of the promoted
+//!   server and receive the acknowledgement.
 //! - The checkpointer maintains a flag that decides whether commits wait at all. During a
 //!   checkpoint it reads the configuration files only when it pauses, and a fast checkpoint has no
 //!   pauses.
@@ -13,12 +12,12 @@
 use crate::config_files::config_paths::ConfigPaths;
 use crate::config_files::reload::{Reload, reload_config, rewrite_in_background};
 use crate::config_files::{self, warm_reload};
-use crate::server::Postgres;
 use crate::server::control_data::has_signal_file;
 use crate::server::session::Session;
+use crate::server::{Postgres, accept};
 use crate::sql::queries;
-use pgherd_process::sleep_number;
 use pgherd_process::task::spawn_blocking;
+use pgherd_process::{sleep_number, waits_for_events};
 use pgherd_types::{Error, Result, ResultExt, StandbyNames, SyncApply, bail, err};
 use std::path::Path;
 use std::sync::Arc;
@@ -48,10 +47,10 @@ pub async fn apply(
     may_continue: impl Fn() -> bool,
 ) -> Result<()> {
     let is_standby = has_signal_file(&server.options.data_dir);
-    // On a primary a step may write WAL, which must not block the monitoring connection.
-    let session = if !is_standby {
+    // Writing WAL must not block the monitoring connection.
+    let session = if !is_standby && *apply == SyncApply::ForceWal {
         Some(queries::open(server).await)
-    } else if queries::accepts_no_sessions(server).await {
+    } else if is_standby && queries::accepts_no_sessions(server).await {
         None
     } else {
         Some(queries::reuse_or_open(server).await)
@@ -114,21 +113,15 @@ async fn set(server: &Arc<Postgres>, session: &Session, wanted: &StandbyNames) -
     }
     let former = server.standby_names.change_begins(&before);
     write_and_reload(server, Some(names.clone())).await?;
-    wait_until_shown(server, &names, started_at).await?;
+    wait_until_shown(server, session, &names, started_at).await?;
+    accept::await_postmaster(server).await?;
     let commits_begin_to_wait = former.is_empty() && !names.is_empty();
-    // Every process has received its signal, so a standby's first commit comes later.
-    if queries::in_recovery(session).await == Ok(true) {
-        if commits_begin_to_wait && !checkpointer_becomes_idle(session).await {
-            wait_for_checkpointer(session, started_at).await?;
-        }
-    } else {
-        // Most walsenders have read the new value by now.
-        release_commits(session, wanted).await;
-        sleep(RELOAD_DELAY).await;
-        if commits_begin_to_wait {
-            wait_for_checkpointer(session, started_at).await?;
-        }
-        release_commits(session, wanted).await;
+    if commits_begin_to_wait && !checkpointer_becomes_idle(session).await {
+        wait_for_checkpointer(session, started_at).await?;
+    }
+    if queries::in_recovery(session).await != Ok(true) {
+        wait_for_walsenders(session).await?;
+        release_commits(server, session, wanted).await;
     }
     server.standby_names.settled();
     Ok(())
@@ -173,10 +166,15 @@ async fn write_and_reload(server: &Arc<Postgres>, names: Option<String>) -> Resu
         .map_err(Error::from)
 }
 
-async fn wait_until_shown(server: &Arc<Postgres>, names: &str, started_at: Instant) -> Result<()> {
+async fn wait_until_shown(
+    server: &Arc<Postgres>,
+    session: &Session,
+    names: &str,
+    started_at: Instant,
+) -> Result<()> {
     let mut cleaned = false;
     loop {
-        let shown = Shown::by_new_connection(server).await?;
+        let shown = Shown::read(session).await?;
         if shown.names == names {
             return Ok(());
         }
@@ -236,6 +234,23 @@ async fn remove_from_auto_conf(server: &Arc<Postgres>) -> Result<()> {
     reload_config(server).await.map(drop).map_err(Error::from)
 }
 
+/// The signal sets the latch of a walsender, which reloads before it waits for events again. One that
+/// is never seen waiting gets [`RELOAD_DELAY`].
+async fn wait_for_walsenders(session: &Session) -> Result<()> {
+    let pids = session.column("SELECT pid FROM pg_stat_replication").await;
+    let (mut pids, since) = (
+        pids.context("could not list the walsenders")?,
+        Instant::now(),
+    );
+    loop {
+        pids.retain(|pid| !pid.parse().is_ok_and(waits_for_events));
+        if pids.is_empty() || since.elapsed() >= RELOAD_DELAY {
+            return Ok(());
+        }
+        sleep(IDLE_POLL_INTERVAL).await;
+    }
+}
+
 /// Returns true as soon as the checkpointer is known to have handled its signal, and false after
 /// [`RELOAD_DELAY`].
 async fn checkpointer_becomes_idle(session: &Session) -> bool {
@@ -286,12 +301,12 @@ async fn wait_for_checkpointer(session: &Session, started_at: Instant) -> Result
 /// Releases commits that wait for a standby that is gone. Another standby may already have them,
 /// but its walsender releases them only when the standby replies. A standby that has all WAL
 /// replies only every `wal_receiver_status_interval` (10 s).
-async fn release_commits(session: &Session, names: &StandbyNames) {
+async fn release_commits(server: &Postgres, session: &Session, names: &StandbyNames) {
     let cannot_be_released = names.number as usize > names.names.len() || names.is_blocked();
     if names.is_none() || cannot_be_released {
         return;
     }
-    if let Err(cause) = trigger_reply_if_commits_wait(session).await {
+    if let Err(cause) = trigger_reply_if_commits_wait(server, session).await {
         // Usually the server is shutting down.
         log::info!(
             "could not release waiting commits, which may wait until a standby's next status update: {cause}"
@@ -299,7 +314,7 @@ async fn release_commits(session: &Session, names: &StandbyNames) {
     }
 }
 
-async fn trigger_reply_if_commits_wait(session: &Session) -> Result<()> {
+async fn trigger_reply_if_commits_wait(server: &Postgres, session: &Session) -> Result<()> {
     let commits_wait = queries::commits_wait(session)
         .await
         .context("could not check for commits waiting for a standby")?;
@@ -308,7 +323,10 @@ async fn trigger_reply_if_commits_wait(session: &Session) -> Result<()> {
             "commits are waiting for a standby; writing a WAL record to trigger a reply from the \
              standbys"
         );
-        queries::force_wal(session)
+        let session = queries::open(server)
+            .await
+            .context("could not connect to PostgreSQL")?;
+        queries::force_wal(&session)
             .await
             .context("could not write WAL")?;
     }
