@@ -35,7 +35,9 @@ use crate::observe::local_commits::LevelAfterCrash;
 use crate::observe::monitoring_row::{objects, pid, running, writes};
 use crate::observe::receiver::KnownReceiver;
 use crate::observe::replay_stall::ReplayStall;
-use crate::observe::replayed_timeline::{ReplayPosition, ReplayedTimeline};
+use crate::observe::replayed_timeline::{
+    ReplayPosition, ReplayedTimeline, StreamedTimeline, is_replaying,
+};
 use crate::observe::replies::Replies;
 use crate::observe::standby_wal_end::StandbyWalEnd;
 use crate::observe::stuck_writes::StuckWrites;
@@ -94,6 +96,7 @@ pub struct Observer {
     replay_stall: ReplayStall,
     receiver: KnownReceiver,
     replayed_timeline: ReplayedTimeline,
+    streamed_timeline: StreamedTimeline,
     wal_padding: KnownPadding,
     level_after_crash: LevelAfterCrash,
     standby_wal_end: StandbyWalEnd,
@@ -118,6 +121,7 @@ impl Observer {
             replay_stall: ReplayStall::default(),
             receiver: KnownReceiver::default(),
             replayed_timeline: ReplayedTimeline::default(),
+            streamed_timeline: StreamedTimeline::default(),
             wal_padding: KnownPadding::default(),
             level_after_crash: LevelAfterCrash::default(),
             standby_wal_end: StandbyWalEnd::default(),
@@ -301,7 +305,7 @@ impl Observer {
             }
             other => other,
         };
-        let (row, replication) = tokio::join!(monitor(), self.replication_if_needed());
+        let (row, replication) = tokio::join!(monitor(), self.replication_if_needed(started));
         if row.as_ref().is_err_and(SqlError::is_timeout) {
             server.monitoring.forget();
         }
@@ -346,6 +350,13 @@ impl Observer {
             row.get("receiver").and_then(|pid| pid.parse().ok()),
         );
         stream_failure::explain(server, &self.stream_problem, &mut running).await;
+        if let Some(timeline) = running.timeline {
+            self.streamed_timeline.set(started, timeline);
+        } else if let Some(timeline) = self.streamed_timeline.of(started) {
+            let (dir, replayed) = (server.options.data_dir.clone(), running.replayed);
+            let applies = spawn_blocking(move || is_replaying(&dir, timeline, replayed)).await;
+            running.timeline = applies.unwrap_or(false).then_some(timeline);
+        }
         if running.in_recovery && running.timeline.is_none() {
             let backend = row.get("backend").and_then(|pid| pid.parse().ok());
             let position = ReplayPosition {
@@ -407,11 +418,17 @@ impl Observer {
     }
 
     /// A standby without a WAL receiver reports its timeline only through a replication connection.
-    /// If the receiver is known to have exited and the timeline has not been queried since, pgherd
+    /// If the receiver is known to have exited and no timeline is known, pgherd
     /// opens that connection during the monitoring query, because a leader race waits for both.
-    async fn replication_if_needed(&self) -> Option<Result<Replication, SqlError>> {
+    async fn replication_if_needed(
+        &self,
+        postmaster: (i32, u64),
+    ) -> Option<Result<Replication, SqlError>> {
         let server = &self.server;
-        if self.receiver.is_lost() && self.replayed_timeline.is_empty() {
+        if self.receiver.is_lost()
+            && self.replayed_timeline.is_empty()
+            && self.streamed_timeline.of(postmaster).is_none()
+        {
             Some(replication::open(server).await)
         } else {
             None
