@@ -7,13 +7,13 @@
 //! An incremental read is incorrect after etcd has been restored from a backup: the keys have older
 //! values, while the revision may be higher than before (`snapshot restore --bump-revision`). All
 //! keys are therefore also read after a failed request or watch, after an etcd leader election, and
-//! periodically.
+//! if a periodic comparison of their revisions finds a difference.
 //!
 //! Reads do not use transactions, because etcd 3.5.0 to 3.5.6 can crash when the client of a
 //! read-only transaction disconnects.
 
 use super::Etcd3;
-use super::wire::{RangeReply, key_body, parse, range_body, range_since_body};
+use super::wire::{RangeReply, key_body, keys_only_body, parse, range_body, range_since_body};
 use crate::codec::{self, KeyValue};
 use crate::conditional::CurrentKeys;
 use crate::etcd::failure::Failure;
@@ -32,8 +32,10 @@ const UNCRITICAL_KEYS: [&[u8]; 3] = [b"members/", b"status", b"optime/"];
 /// The maximum number of reads to obtain two consecutive matching results.
 const READINGS_MAX: u32 = 8;
 
-/// All keys are read again after this time, even if nothing indicates a restored backup.
-const FULL_READ_INTERVAL: Duration = Duration::from_secs(30);
+/// The revisions of all keys are compared after this time, even if nothing indicates a restored backup.
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(30);
+/// The values are read again after this time, in case a response was corrupt.
+const FULL_READ_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The keys as they were read last.
 #[derive(Default, Clone)]
@@ -48,6 +50,7 @@ pub(super) struct KeyCache {
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
 struct Conditions {
     all_read_at: Instant,
+    compared_at: Instant,
     /// The number of failed requests and watches before the full read.
     incidents: u64,
     raft_term: u64,
@@ -71,6 +74,11 @@ impl KeyCache {
             && self.conditions.incidents == incidents
             && now.since(self.conditions.all_read_at) < FULL_READ_INTERVAL
     }
+    fn has_revisions_of(&self, keys: &[KeyValue]) -> bool {
+        let version = |it: &KeyValue| (it.key.clone(), it.create_revision, it.mod_revision);
+        self.keys.values().map(version).eq(keys.iter().map(version))
+    }
+
     fn has_same_critical_keys(&self, other: &Self, prefix: &[u8]) -> bool {
         let is_critical = |kv: &&KeyValue| {
             let name = kv.key.strip_prefix(prefix);
@@ -197,13 +205,21 @@ impl Etcd3 {
             let reply = self.range(&body, deadline).await?;
             let (revision, count) = (reply.header.revision, reply.count);
             let same_term = reply.header.raft_term == known.conditions.raft_term;
-            if same_term && let Some(updated) = known.updated(revision, reply.keys(), count) {
-                return Ok(updated);
+            if same_term && let Some(mut updated) = known.updated(revision, reply.keys(), count) {
+                if all_read_at.since(known.conditions.compared_at) < COMPARISON_INTERVAL {
+                    return Ok(updated);
+                }
+                let body = keys_only_body(self.layout.prefix(), &self.layout.range_end());
+                if updated.has_revisions_of(&self.range(&body, deadline).await?.keys()) {
+                    updated.conditions.compared_at = all_read_at;
+                    return Ok(updated);
+                }
             }
         }
         let (header, keys) = self.read_all(deadline).await?;
         let conditions = Conditions {
             all_read_at,
+            compared_at: all_read_at,
             incidents,
             raft_term: header.raft_term,
         };
@@ -282,10 +298,13 @@ mod tests {
     fn an_incremental_update_must_yield_all_keys() {
         let conditions = Conditions {
             all_read_at: Instant::from_millis(5_000),
+            compared_at: Instant::from_millis(5_000),
             incidents: 1,
             raft_term: 2,
         };
         let known = KeyCache::complete(10, vec![kv("a", 3), kv("b", 10)], conditions);
+        assert!(known.has_revisions_of(&[kv("a", 3), kv("b", 10)]));
+        assert!(!known.has_revisions_of(&[kv("a", 2), kv("b", 10)]));
         assert_eq!(
             names(known.updated(10, vec![], 2)),
             Some("ab".into()),

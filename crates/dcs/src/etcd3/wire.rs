@@ -225,6 +225,10 @@ impl WatchedChange {
     }
 }
 
+pub(super) fn keys_only_body(from: &str, end: &[u8]) -> String {
+    json!({"key": b64(from), "range_end": b64(end), "keys_only": true}).to_string()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
