@@ -10,9 +10,8 @@ use pgherd_postgres::cached_config;
 use pgherd_types::{AddressRole, HostPort, VirtualIp, err};
 
 pub const VERIFICATION: &str = "sslmode=verify-full sslrootcert=pgherd-ca.crt";
-/// `docs/operate/clients.md` explains both sets of timeouts.
-const TIMEOUTS: &str = "connect_timeout=3 tcp_user_timeout=5000 keepalives_idle=5 keepalives_interval=2 keepalives_count=2";
-const VIRTUAL_IP_TIMEOUTS: &str = "connect_timeout=2 tcp_user_timeout=5000 keepalives_idle=1 keepalives_interval=1 keepalives_count=3";
+/// `docs/operate/clients.md` explains them.
+const TIMEOUTS: &str = "connect_timeout=2 tcp_user_timeout=5000 keepalives_idle=1 keepalives_interval=1 keepalives_count=3";
 
 pub async fn print_dsn(session: &Session<'_>, scope: &str, driver: Driver) -> Outcome {
     let settings = local_member(session, scope)?;
@@ -33,7 +32,7 @@ pub async fn print_dsn(session: &Session<'_>, scope: &str, driver: Driver) -> Ou
             .print_error("Save the output of `pgherd tls ca` as pgherd-ca.crt on the client.");
         parts.push(VERIFICATION);
     }
-    parts.push(primary_address(&settings).map_or(TIMEOUTS, |_| VIRTUAL_IP_TIMEOUTS));
+    parts.push(TIMEOUTS);
     let defaults = parts
         .iter()
         .flat_map(|it| it.split(' '))
