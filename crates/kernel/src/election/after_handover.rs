@@ -31,11 +31,16 @@ pub fn to_candidate(
         .candidate
         .as_ref()?;
     if *candidate != view.me.name {
-        let until = view.history.leaderless_since().unwrap_or(now) + CANDIDATE_HEAD_START;
+        let lost_at = view.history.leaderless_since().unwrap_or(now);
+        let until = lost_at + CANDIDATE_HEAD_START;
         let reason = Reason::DeferringToCandidate {
             candidate: candidate.clone(),
         };
-        return (now < until).then(|| Verdict::hold_until(reason, until));
+        return (now < until).then(|| Verdict {
+            // The candidate needs this member's last position, and a large walsender exits slowly.
+            needs_observation: view.postgres.when() < Some(lost_at) && running.streaming,
+            ..Verdict::hold_until(reason, until)
+        });
     }
     let skips_election = no_promotion_since(view, cluster, ended_on)
         && has_all_wal(view, cluster, running, ended_on)
