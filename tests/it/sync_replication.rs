@@ -2,7 +2,7 @@
 //! automatically.
 
 use crate::log_messages;
-use crate::scenario::mentions;
+use crate::scenario::*;
 use crate::support::*;
 use pgherd_testkit::node::Node;
 use pgherd_types::StandbyNames;
@@ -406,4 +406,41 @@ fn modes_are_switched_while_the_cluster_serves() {
     });
     cluster.await_acks(&writer, 20);
     assert_undisturbed(&writer.stop());
+}
+
+#[test]
+fn the_first_commits_after_a_switchover_wait_for_the_running_standby() {
+    let mut cluster = Cluster::prepare(3, long_lease());
+    for node in &cluster.nodes[1..] {
+        let script = node.add_script("gate", r#"until [ -e "$0.open" ]; do sleep 0.1; done"#);
+        node.add_settings(&format!("  pre_promote: {}", script.display()));
+    }
+    start_for_early_failover(&mut cluster, "on");
+    let (next, other) = if sync_standbys(&cluster) == ["pg2"] {
+        (1, 2)
+    } else {
+        (2, 1)
+    };
+    cluster.await_caught_up(0, other);
+    let (successor, standby) = (&cluster.nodes[next], &cluster.nodes[other]);
+    let request = json!({"leader": "pg1", "member": successor.name});
+    cluster
+        .keys()
+        .put("failover", request.to_string().as_bytes(), 0);
+    // Under load, the promotion could precede the standby's report of its position.
+    await_query(successor, "SELECT count(*) = 1 FROM pg_stat_replication");
+    let end = successor.sql("SELECT pg_last_wal_receive_lsn()").remove(0);
+    eventually(PATIENCE, "the successor has read that position", || {
+        let seen = successor.get("/cluster")?.json();
+        (seen["members"][other]["lsn"] == end.as_str()).then_some(())
+    });
+    successor.write_file("gate.open", "");
+    let first_key = eventually(PATIENCE, "the successor writes the sync key", || {
+        event_data(successor, "sync.changed")
+            .into_iter()
+            .find(|it| it["to"]["leader"] == successor.name.as_str())
+    });
+    assert_eq!(first_key["to"]["standbys"], json!([standby.name]));
+    assert_eq!(cluster.await_complete(), next);
+    insert_rows(&cluster.nodes[next], 101..=110);
 }
