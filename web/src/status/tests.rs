@@ -70,6 +70,7 @@ pub fn replica() -> NodeStatus {
         progress: None,
         resignation: None,
         leader_loss: None,
+        failsafe_leader: None,
         is_suspended: false,
         own_failover: None,
         store: pgherd_types::StoreDescription::new("etcd", String::new()),

@@ -439,7 +439,11 @@ fn a_renamed_member_is_recognized_by_its_former_name_in_the_key() {
     };
     let name_reused =
         key(mode(replica().unlocked(), SyncMode::On), "old", 0, &[]).with_cluster(taken);
-    check(renamed(name_reused), "Hold", "NotSynchronous");
+    check(
+        responses(renamed(name_reused), silent()),
+        "Hold",
+        "NotSynchronous",
+    );
 }
 
 #[test]
