@@ -444,3 +444,30 @@ fn the_first_commits_after_a_switchover_wait_for_the_running_standby() {
     assert_eq!(cluster.await_complete(), next);
     insert_rows(&cluster.nodes[next], 101..=110);
 }
+
+#[test]
+fn a_frozen_replica_does_not_keep_the_former_primary_from_becoming_synchronous() {
+    let mut cluster = Cluster::prepare(3, long_lease());
+    cluster.nodes[0].add_settings("  pg_ctl_timeout: 3600");
+    bootstrap_with(
+        &cluster,
+        &json!({"postgresql": {"parameters": {"wal_sender_timeout": 0}}}),
+    );
+    start_for_early_failover(&mut cluster, "on");
+    let (next, other) = if sync_standbys(&cluster) == ["pg2"] {
+        (1, 2)
+    } else {
+        (2, 1)
+    };
+    cluster.nodes[other].freeze_node();
+    let request = json!({"leader": "pg1", "member": cluster.nodes[next].name});
+    cluster
+        .keys()
+        .put("failover", request.to_string().as_bytes(), 0);
+    await_query(
+        &cluster.nodes[next],
+        "SELECT sync_state = 'sync' FROM pg_stat_replication WHERE application_name = 'pg1'",
+    );
+    cluster.nodes[other].thaw_node();
+    assert_eq!(cluster.await_complete(), next);
+}

@@ -216,7 +216,7 @@ pub async fn stop_fast_after(
     };
     while !ends_within_step() {
         if let Some(receivers) = &mut receivers {
-            receivers.terminate_stalled();
+            receivers.terminate_stalled(archives_since.is_some());
         }
         if commits_may_wait && rejects_sessions && archives_since.is_none() {
             workers.release_if_safe();

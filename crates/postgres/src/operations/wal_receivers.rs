@@ -2,7 +2,8 @@
 //!
 //! PostgreSQL exits only after every receiver has confirmed all WAL. A connection that makes no
 //! progress is terminated after 3 s for a logical consumer or `pg_receivewal`, which resume from
-//! their slots, and after half of `pg_ctl_timeout` for a standby.
+//! their slots, and after half of `pg_ctl_timeout` for a standby. The shorter time applies to a
+//! standby too once another one has all WAL, because a new primary may be waiting for this server.
 
 use crate::server::Postgres;
 use crate::sql::queries;
@@ -26,12 +27,15 @@ const RECEIVER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct WalReceivers {
     receivers: Vec<Receiver>,
     observed_at: Instant,
+    /// The walsender of a standby has exited without being terminated.
+    standby_has_finished: bool,
 }
 
 struct Receiver {
     pid: i32,
     process: PidFd,
     name: String,
+    is_standby: bool,
     timeout: Duration,
     /// The title of the walsender, which has the position that was sent last.
     title: Option<String>,
@@ -65,6 +69,7 @@ impl WalReceivers {
                 pid,
                 process,
                 name,
+                is_standby,
                 timeout,
                 title: Some(title),
                 moved_at: now,
@@ -74,17 +79,24 @@ impl WalReceivers {
         Self {
             receivers: walsenders.into_iter().map(receiver).collect(),
             observed_at: now,
+            standby_has_finished: false,
         }
     }
 
     /// Terminates the connections of stalled receivers. Call this repeatedly during the shutdown.
-    pub fn terminate_stalled(&mut self) {
+    pub fn terminate_stalled(&mut self, has_checkpoint: bool) {
         if self.receivers.is_empty() || self.observed_at.elapsed() < RECEIVER_CHECK_INTERVAL {
             return;
         }
         self.observed_at = Instant::now();
-        self.receivers.retain(|receiver| !receiver.process.ended());
+        for ended in self.receivers.extract_if(.., |it| it.process.ended()) {
+            self.standby_has_finished |=
+                ended.is_standby && ended.moved_at.elapsed() < ended.timeout;
+        }
         for receiver in &mut self.receivers {
+            if has_checkpoint && self.standby_has_finished {
+                receiver.timeout = receiver.timeout.min(OTHERS_TIMEOUT);
+            }
             receiver.terminate_if_stalled();
         }
     }
