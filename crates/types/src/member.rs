@@ -167,7 +167,7 @@ pub struct MemberDoc {
     pub may_be_leader: bool,
     /// pgherd extension: the leader should choose another synchronous standby, if there is one.
     pub yields_sync: bool,
-    /// pgherd extension: the member is a standby with `recovery_min_apply_delay`.
+    /// pgherd extension: the member is a standby whose replay is delayed or paused.
     pub delays_replay: bool,
     /// pgherd extension: identifies the failsafe acknowledgement that keeps the member out of
     /// elections.

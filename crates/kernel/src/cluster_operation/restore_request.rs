@@ -138,7 +138,7 @@ fn kept(
         Keep::None => return Ok(None),
         Keep::Member(name) => streaming.find(|it| it.name == *name).ok_or_else(|| {
             err!(
-                "{name} is not a streaming standby, or delays its replay",
+                "{name} is not a streaming standby, or its replay is delayed or paused",
                 hint = "see pgherd list"
             )
         })?,

@@ -85,7 +85,8 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         failsafe_hold: false,
         has_foreign_data: matches!(verdict.reason, crate::Reason::ForeignData { .. }),
         may_be_leader: may_be_leader(view, now),
-        delays_replay: running.is_some_and(|it| it.in_recovery && it.delays_replay),
+        delays_replay: running
+            .is_some_and(|it| it.in_recovery && (it.delays_replay || it.replay_paused)),
         yields_sync: view.slots.copies.yields_since.is_some(),
         failsafe_ack: None,
         failsafe_releases: Default::default(),
@@ -447,5 +448,20 @@ mod tests {
             text(leaving(SyncMode::Off)),
             r#"[("nosync", "false"), ("zone", "1")]"#
         );
+    }
+
+    #[test]
+    fn paused_replay_is_published_as_a_delay() {
+        for is_paused in [false, true] {
+            let (view, now) = crate::testing::replica()
+                .with_server(|it| it.replay_paused = is_paused)
+                .build();
+            let doc = super::member_doc(
+                &view,
+                &crate::verdict::Verdict::hold(crate::Reason::AskingPeers),
+                now.mono,
+            );
+            assert_eq!(doc.unwrap().delays_replay, is_paused);
+        }
     }
 }
