@@ -138,8 +138,9 @@ def test_a_new_member_with_a_wal_volume_is_reinitialized_without_space_for_a_sec
     primary = pair.leader()
     (standby,) = pair.others(primary)
     standby.terminate()
-    shutil.rmtree(standby.data_dir)
-    size = int(primary.scalar("SELECT sum(pg_database_size(oid)) FROM pg_database"))
+    for directory in (standby.data_dir, *standby.home.glob("tablespace/PG_*")):
+        shutil.rmtree(directory)
+    size = int(primary.scalar("SELECT pg_tablespace_size('pg_default')"))
     with MemoryDisk(standby.data_dir, size * 3 // 2 + (32 << 20)), MemoryDisk(standby.data_dir / "pg_wal", 1 << 30) as wal:
         try:
             standby.start()
