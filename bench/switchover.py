@@ -16,10 +16,17 @@ from bench.outage.setups import DYNAMIC, PRODUCTION, Layout
 from harness.node import Node
 from harness.processes import clear_dcs_environment
 from harness.products import PATRONI, PGHERD
+from harness.wait import wait_until
 
 
 def kill_synchronous_standby(cluster: OutageCluster, _: Node) -> None:
     cluster.synchronous_standbys()[0].kill()
+
+
+def wait_for_safe_slots(cluster: OutageCluster, _: Node) -> None:
+    """pgherd refuses a switchover until the candidate has verified its copy of the new logical slot."""
+    if cluster.product == PGHERD:
+        wait_until("the slot is safe", lambda: cluster.synchronous_standbys()[0].rest.get("/patroni").json()["pgherd"].get("safe_slots"), 120)
 
 
 MODE_ON = replace(SWITCHOVER, name="on", label="switchover, `synchronous_mode: on`")
@@ -29,7 +36,7 @@ ROWS = [
     replace(SWITCHOVER, name="witness_switchover", label=f"switchover, {WITNESS.label}", setup=WITNESS.setup),
     MODE_ON,
     replace(MODE_ON, name="large", setup=PRODUCTION),
-    replace(MODE_ON, name="busy", setup=Layout("workload", DYNAMIC, "etcd", 3, has_workload=True)),
+    replace(MODE_ON, name="busy", setup=Layout("workload", DYNAMIC, "etcd", 3, has_workload=True), prepare=wait_for_safe_slots),
     Outage(
         "standby", "the synchronous standby is killed, and another is available", without_repair(kill_synchronous_standby),
         setup=Layout("etcd", DYNAMIC, "etcd", 3), duration_s=1, depends_on_lease=True, early_for=(PGHERD,), slow_for=(PATRONI,),
