@@ -3,7 +3,6 @@
 use crate::early::has_older_agent;
 use crate::poolers;
 use crate::slots::upstream_is_cloned;
-
 use crate::state::view::{Seen, View};
 use crate::sync::duty;
 use alloc::collections::BTreeMap;
@@ -122,18 +121,21 @@ impl View {
 
     /// Whether another member was promoted since `before`, which shows no other leader.
     fn has_missed_term(&self, before: &Cluster, cluster: &Cluster) -> bool {
-        if !cluster.is_led_by(&self.me.name) {
-            return before.leader.is_none() && before.latest_timeline() < cluster.latest_timeline();
-        }
-        let requested = self.requests.writes.values().find_map(|it| match it.what {
-            DcsWrite::ReserveTimeline { timeline, .. } => Some(timeline),
+        let holds_lock = cluster.is_led_by(&self.me.name);
+        // A read can show this node's reservation before the response does.
+        let own = self.requests.writes.values().find_map(|it| match it.what {
+            DcsWrite::ReserveTimeline { timeline, .. }
+                if holds_lock || matches!(it.response, Some((_, true))) =>
+            {
+                Some(timeline)
+            }
             _ => None,
         });
-        cluster.timeline_reserved
-            > before
-                .latest_timeline()
-                .max(requested)
-                .max(cluster.restored_timeline())
+        let known = before.latest_timeline().max(own);
+        match holds_lock {
+            true => cluster.timeline_reserved > known.max(cluster.restored_timeline()),
+            false => before.leader.is_none() && cluster.latest_timeline() > known,
+        }
     }
 
     fn check_rollback(&mut self, cluster: &Cluster, now: Instant) {
