@@ -50,7 +50,7 @@ impl View {
         // A standby leader accepts no writes, but it keeps the virtual IP address until its
         // deadline.
         let is_over = self.former_fence_deadline() <= Some(now)
-            || (self.settings.standby_cluster.is_some() && !lock.early)
+            || (self.settings.standby_cluster.is_some() && lock.holder.is_none())
             || has_stopped(self, cluster, lock);
         if is_over {
             self.leader_lease.clear();
