@@ -22,7 +22,7 @@ use crate::etcd::{Reply, Request};
 use crate::mutants::InjectedBug;
 use crate::world::World;
 use pgherd_kernel::LeaseView;
-use pgherd_types::{Cluster, LeaderKey, LeaseId, RevisionGuard, StoreDescription};
+use pgherd_types::{Cluster, DcsWrite, LeaderKey, LeaseId, RevisionGuard, StoreDescription};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -90,6 +90,8 @@ pub struct StoreState {
     zookeeper: zookeeper::ZooKeeper,
     /// Whether a session held Consul's `leader` key at the last backup, and which had ended.
     backup: (bool, BTreeSet<i64>),
+    /// The writes of `status` that have been applied, oldest first.
+    status_writes: Vec<Arc<DcsWrite>>,
 }
 
 /// A request in flight.
@@ -157,7 +159,22 @@ impl World {
 
     fn serve_keys(&mut self, n: usize, request: &Request) -> Reply {
         let name = self.nodes[n].me.name.clone();
-        self.etcd.serve(n, &name, request, self.now)
+        let status = match request {
+            Request::Write(_, write) if matches!(**write, DcsWrite::Status(_)) => write,
+            _ => return self.etcd.serve(n, &name, request, self.now),
+        };
+        // The adapters compare the key's revision, so a late duplicate cannot undo a later write.
+        let mut superseded = self.store.status_writes.iter().rev().skip(1);
+        if **status != DcsWrite::Status(self.etcd.cluster.status.clone())
+            && superseded.any(|it| Arc::ptr_eq(it, status))
+        {
+            return Reply::No;
+        }
+        let reply = self.etcd.serve(n, &name, request, self.now);
+        if matches!(reply, Reply::Yes) {
+            self.store.status_writes.push(status.clone());
+        }
+        reply
     }
 
     /// Executes a request whose condition on the lock is evaluated against `leader`.
