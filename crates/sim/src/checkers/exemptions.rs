@@ -13,7 +13,7 @@ use crate::world::World;
 pub enum Exemption {
     /// S1, S2: an operator has restored etcd. S2 only: an operator has just deleted the leader key.
     LeaderKeyRemoved,
-    /// S1: a primary runs without the leader lock in maintenance mode, or shortly afterwards.
+    /// S1, S3: a primary runs without the leader lock in maintenance mode, or shortly afterwards.
     MaintenanceMode,
     /// S2: etcd has just revoked the lease.
     LeaseJustRevoked,

@@ -185,6 +185,10 @@ impl World {
             return;
         }
         if let Some((timeline, here, end)) = self.uncovered(n) {
+            if self.evidence(n).durable.paused && self.etcd.leader().is_some_and(|it| it != n) {
+                // An operator has started a former primary. The leader still has the commits.
+                return self.note_exemption(Exemption::MaintenanceMode);
+            }
             if self.operator_override() {
                 self.note_exemption(Exemption::AcceptedDataLoss);
             } else if self.restore_is_undetectable(n) {
