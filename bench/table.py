@@ -52,7 +52,7 @@ METRICS = [
     Metric("crash_move", "PostgreSQL crash with `primary_start_timeout: 0`: time until another node accepts writes, s", limit=1),
     Metric("sync_switchover", "switchover to the synchronous standby: write downtime, s", limit=1),
     Metric("sync_second", "adding and removing a second synchronous standby: write downtime, s", limit=0.3, published=True),
-    Metric("sync_stall", "failure of the synchronous standby, with another replica available: write downtime, s", limit=1, ratio=1, published=True),
+    Metric("sync_stall", "failure of the synchronous standby, with another replica available: write downtime, s", limit=1, ratio=1),
     Metric("death", "failure of the primary's node: time from lease expiry to the first write, s", 3, ratio=1, margin=0.1),
     Metric("death_total", "failure of the primary's node with `ttl: 20`: write downtime, s", 1),
     Metric("death_short", "failure of the primary's node with `ttl: 3`: write downtime, s", limit=4),
