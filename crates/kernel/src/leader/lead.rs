@@ -102,6 +102,13 @@ pub fn elected(view: &View, cluster: &Cluster, running: &RunningServer, now: Ins
     if let Some(verdict) = preparation {
         return verdict;
     }
+    if let Some(until) = view
+        .awaits_caught_up_standby(cluster, running)
+        .filter(|it| now < *it)
+    {
+        let step = "waiting for the WAL position of a standby";
+        return Verdict::hold_until(Reason::PreparingSynchronous { step }, until);
+    }
     if !view.promotion.approved {
         return run_pre_promote(view, now);
     }

@@ -6,8 +6,8 @@ use crate::View;
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, Instant, Member, RunningServer, StandbyNames, SyncKey, SyncName, SyncNames, SyncSeen,
-    SyncSettings,
+    Cluster, Instant, Member, RunningServer, StandbyNames, SyncKey, SyncMode, SyncName, SyncNames,
+    SyncSeen, SyncSettings,
 };
 
 /// A standby that requests its removal is released after this time even without a replacement,
@@ -16,6 +16,9 @@ const REPLACEMENT_STANDBY_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Replaying this much WAL is faster than the restart of a former primary.
 const REPLAY_BACKLOG_MAX_BYTES: u64 = 16 << 20;
+
+/// How long a promotion waits for a standby to publish its last position.
+const POSITION_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl View {
     /// The planner's input; `None` until both the DCS and PostgreSQL have been observed.
@@ -121,6 +124,28 @@ impl View {
         all_streaming
             && chosen.iter().any(requested_release)
             && view.members.iter().any(is_expected)
+    }
+
+    /// Until when the promotion waits for a standby that could replace the former primary in the key.
+    pub(crate) fn awaits_caught_up_standby(
+        &self,
+        cluster: &Cluster,
+        running: &RunningServer,
+    ) -> Option<Instant> {
+        let (change, key) = (&self.leader_change, cluster.sync.active()?);
+        change.outage.as_ref()?.wal_end?;
+        let is_spare = |Member { name, doc, .. }: &Member| {
+            !key.has_member(&name.into())
+                && doc.is_running()
+                && doc.is_eligible()
+                && doc.tags.sync_rank() > 0
+                && !doc.delays_replay
+        };
+        let awaits = self.settings.sync_mode() == SyncMode::On
+            && !self.promotion.approved
+            && cluster.other_members(&self.me.name).any(is_spare)
+            && self.caught_up_standbys(cluster, running).is_empty();
+        awaits.then_some(change.elected_at? + POSITION_TIMEOUT)
     }
 
     /// A standby publishes its position as soon as its primary has shut down. It can follow the next

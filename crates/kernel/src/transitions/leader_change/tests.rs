@@ -342,3 +342,28 @@ fn a_patroni_leader_that_fails_before_its_switchover_is_reported_as_lost() {
     });
     assert_eq!(standby.cause(), FailoverCause::LeaseExpired);
 }
+
+#[test]
+fn a_promotion_after_a_handover_waits_briefly_for_the_position_of_a_standby() {
+    let mut standby = Standby::with_lease_left(25);
+    standby.view.settings.sync.mode = SyncMode::On;
+    standby.reads(10, |it| {
+        (it.leader, it.status.ended_on) = (None, Some(Timeline(1)));
+        it.sync = SyncSeen::Valid(SyncKey {
+            mod_revision: Revision::new(1),
+            leader: Some("b".into()),
+            quorum: 0,
+            standbys: ["a".into()].into(),
+        });
+    });
+    standby.view.leader_change.elected_at = Some(standby.now.mono);
+    let running = standby.postgres.serving().unwrap();
+    for (position, waits) in [(Some(Lsn(1)), true), (running.position(), false)] {
+        let doc = &mut standby.cluster.members.get_mut(&"c".into()).unwrap().doc;
+        (doc.timeline, doc.xlog_location, doc.replay_lsn) = (running.timeline, position, position);
+        let until = standby
+            .view
+            .awaits_caught_up_standby(&standby.cluster, running);
+        assert_eq!(until.is_some(), waits);
+    }
+}
