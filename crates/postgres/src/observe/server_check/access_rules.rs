@@ -67,10 +67,11 @@ impl<'a> MemberRules<'a> {
             .copied()
     }
 
-    /// If the rules do not match `own_host` either, a proxy or NAT may change the addresses.
+    /// If the rules name only single hosts other than `own_host`, those may be proxies or NAT gateways.
     fn may_admit(&self, user: &str, host: &str, own_host: &str) -> bool {
         let own_rules = || self.matching(REPLICATION, user);
-        let is_translated = own_rules().all(|it| admits(it, own_host) == Some(false));
+        let is_translated =
+            own_rules().all(|it| is_single_host(it) && admits(it, own_host) == Some(false));
         // A rule for exactly that host may name its own role.
         let has_own_role = |rule: &&AccessRule| {
             rule.address == host && rule.databases.iter().any(|it| it == REPLICATION)
@@ -118,6 +119,12 @@ fn admits(rule: &AccessRule, host: &str) -> Option<bool> {
             _ => false,
         },
     )
+}
+
+fn is_single_host(rule: &AccessRule) -> bool {
+    rule.netmask
+        .as_ref()
+        .is_some_and(|it| it.ends_with(".255") || it.ends_with(":ffff"))
 }
 
 #[cfg(test)]
