@@ -100,6 +100,8 @@ async fn the_monitoring_connection_is_kept_while_new_ones_are_rejected() {
     apply_sync(&it.server, &SyncApply::Names(names.clone()), || true)
         .await
         .unwrap();
+    // A reload by the user makes the next health check try a new connection.
+    pgherd_postgres::reload_config(&it.server).await.unwrap();
     let seen = running(&it).await;
     assert_eq!(StandbyNames::read(&seen.sync.names), names);
     assert!(
