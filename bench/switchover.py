@@ -53,7 +53,10 @@ def render(header: Record, records: Sequence[Record]) -> str:
         medians = [statistics.median_low(record["clients"][route]["pause_s"] for record in rounds) for rounds in (ours, theirs) if rounds]
         ratio = f"{medians[0] / medians[1]:.2f}" if ours and theirs else "-"
         lines.append(report.row([label, page.median_downtime(theirs, route), page.median_downtime(ours, route), ratio, f"{len(theirs)}/{len(ours)}"]))
-    return "\n".join([*page.title("switchover", header), *lines, "", f"- {page.NO_ERROR}: the client got no error.", *page.production_size(header, records), *page.safety_notes(ROWS, records)])
+    return "\n".join([
+        *page.title("switchover", header), *lines, "",
+        f"- {page.NO_ERROR}: the client got no error.", *page.production_size(header, records), *page.safety_notes(ROWS, records),
+    ])
 
 
 if __name__ == "__main__":

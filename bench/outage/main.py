@@ -98,7 +98,9 @@ def parse_arguments(table: Table) -> argparse.Namespace:
     parser = make_parser(table.description, rounds=3)
     names = [outage.name for outage in table.outages]
     published = [outage.name for outage in table.outages if outage.published]
-    parser.add_argument("--long-rounds", type=positive_int, default=table.long_rounds, help="rounds for Patroni and for slow rows; rows of the chart get at least --rounds")
+    parser.add_argument(
+        "--long-rounds", type=positive_int, default=table.long_rounds, help="rounds for Patroni and for slow rows; rows of the chart get at least --rounds",
+    )
     parser.add_argument("--only", type=subset_of(names), default=published, metavar="ROW,...", help=f"all, or any of {', '.join(names)}")
     parser.add_argument("--rows", type=positive_int, default=DEFAULT_ROWS, help="rows that are updated before an outage at production size")
     parser.add_argument("--jobs", type=positive_int, default=4, help="clusters that wait for timeouts at the same time")
