@@ -63,7 +63,9 @@ async fn require_kept_agent(
     };
     let kept = kept.as_ref().and_then(|it| cluster.members.get(it));
     for report in probe(access, kept.as_slice(), "revert").await {
-        if let PeerResponse::Silent(Silence::Unreachable(cause)) = report.response {
+        if let PeerResponse::Silent(Silence::Unreachable(cause)) | PeerResponse::Unreadable(cause) =
+            report.response
+        {
             let text = err!(
                 "the agent of {} does not respond",
                 report.name,
