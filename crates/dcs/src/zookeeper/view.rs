@@ -117,8 +117,8 @@ impl View {
         members_changed_at.is_some() && members_changed_at == changed_at(root(&self.layout))
     }
 
-    /// `None` if the holder runs pgherd, whose leader node never has version 0. Neither has
-    /// Patroni's after a manual change.
+    /// `None` if the holder runs pgherd, whose leader node never has version 0. A manual change
+    /// also raises the version, so the member node is checked too.
     fn patroni_leader(
         &self,
         leader: &Node,
