@@ -94,7 +94,7 @@ impl LeaderLease {
     pub(crate) fn acquired(&mut self, now: Instant) {
         self.0 = match core::mem::take(&mut self.0) {
             State::Held(watched) => watched.ended(None, now),
-            State::Unread => State::Clear,
+            State::Unread => State::unknown_holder(now),
             state => state,
         };
     }

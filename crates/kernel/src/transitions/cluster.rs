@@ -125,7 +125,7 @@ impl View {
         // A read can show this node's reservation before the response does.
         let own = self.requests.writes.values().find_map(|it| match it.what {
             DcsWrite::ReserveTimeline { timeline, .. }
-                if holds_lock || matches!(it.response, Some((_, true))) =>
+                if it.response.map_or(holds_lock, |(_, is_granted)| is_granted) =>
             {
                 Some(timeline)
             }

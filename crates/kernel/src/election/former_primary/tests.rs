@@ -376,3 +376,11 @@ fn an_acquisition_that_is_delayed_for_another_term_awaits_its_fence() {
         assert_eq!(waits(standby.reads(promoted)), is_refused);
     }
 }
+
+#[test]
+fn a_restarted_agent_that_finds_its_own_lock_awaits_the_fence() {
+    let mut standby = Standby::with_remaining(25);
+    standby.view.leader_lease = crate::state::leader_lease::LeaderLease::unread();
+    standby.reads(|it| it.leader = replica().locked().cluster.leader);
+    assert!(standby.view.leader_lease.vanished().is_some());
+}
