@@ -15,9 +15,9 @@ use std::time::Duration;
 
 #[derive(Args)]
 pub struct ReinitArguments {
-    /// Name of the cluster.
+    /// Name of the cluster, which may be omitted [default: the cluster of the configuration file].
     #[arg(value_name = "CLUSTER")]
-    cluster: String,
+    cluster: Option<String>,
     /// Names of the replicas to reinitialize.
     #[arg(value_name = "MEMBER")]
     members: Vec<String>,
@@ -38,10 +38,13 @@ pub struct ReinitArguments {
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 pub async fn reinit(session: &Session<'_>, arguments: &ReinitArguments) -> Outcome {
-    let (scope, force) = (&arguments.cluster, arguments.force);
+    let (scope, named) = &session
+        .scope_and_members(arguments.cluster.as_ref(), &arguments.members)
+        .await?;
+    let force = arguments.force;
     let cluster = session.cluster(scope).await?;
     session.print_members(scope, &cluster)?;
-    let members = choose_members(session, arguments, &cluster).await?;
+    let members = choose_members(session, arguments, (scope, named), &cluster).await?;
     if members.is_empty() {
         session.console.error(err!(
             "no member was named, so nothing was reinitialized",
@@ -69,19 +72,12 @@ pub async fn reinit(session: &Session<'_>, arguments: &ReinitArguments) -> Outco
 async fn choose_members<'c>(
     session: &Session<'_>,
     arguments: &ReinitArguments,
+    (scope, named): (&str, &[String]),
     cluster: &'c Cluster,
 ) -> Result<Vec<&'c Member>, Stop> {
-    let select = |names: &[String]| {
-        select(
-            &arguments.cluster,
-            cluster,
-            names,
-            RoleFilter::Replica,
-            "replica",
-        )
-    };
-    match (arguments.members.is_empty(), arguments.force) {
-        (false, _) => select(&arguments.members),
+    let select = |names: &[String]| select(scope, cluster, names, RoleFilter::Replica, "replica");
+    match (named.is_empty(), arguments.force) {
+        (false, _) => select(named),
         (true, true) => Ok(Vec::new()),
         (true, false) => {
             let prompt = format!(

@@ -10,9 +10,9 @@ use pgherd_types::Member;
 
 #[derive(Args)]
 pub struct ReloadArguments {
-    /// Name of the cluster.
+    /// Name of the cluster, which may be omitted [default: the cluster of the configuration file].
     #[arg(value_name = "CLUSTER")]
-    cluster: String,
+    cluster: Option<String>,
     /// Names of the members [default: all].
     #[arg(value_name = "MEMBER")]
     members: Vec<String>,
@@ -27,11 +27,12 @@ pub struct ReloadArguments {
 /// An unreachable member does not prevent the others from being reloaded.
 pub async fn reload(session: &Session<'_>, arguments: &ReloadArguments) -> Outcome {
     let ReloadArguments {
-        cluster: scope,
+        cluster,
         members,
         role,
         force,
     } = arguments;
+    let (scope, members) = &session.scope_and_members(cluster.as_ref(), members).await?;
     let cluster = session.cluster(scope).await?;
     session.print_members(scope, &cluster)?;
     let members = select(scope, &cluster, members, *role, &format!("'{role}'"))?;

@@ -12,16 +12,16 @@ use clap::Args;
 use jiff::tz::TimeZone;
 use pgherd_api::requests::RestartRequest;
 use pgherd_api_client::{Request, RequestError};
-use pgherd_types::{Cluster, Member, bail};
+use pgherd_types::{Cluster, Member, bail, err};
 use serde_json::{Value, json};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 #[derive(Args)]
 pub struct RestartArguments {
-    /// Name of the cluster.
+    /// Name of the cluster, which may be omitted [default: the cluster of the configuration file].
     #[arg(value_name = "CLUSTER")]
-    cluster: String,
+    cluster: Option<String>,
     /// Names of the members [default: all].
     #[arg(value_name = "MEMBER")]
     members: Vec<String>,
@@ -65,8 +65,16 @@ const NOT_RUNNING: [&str; 2] = ["restart failed", "postgres is still starting"];
 const CONDITIONS_NOT_MET: &str = "restart conditions are not satisfied";
 
 pub async fn restart(session: &Session<'_>, arguments: &RestartArguments) -> Outcome {
-    let (scope, force) = (&arguments.cluster, arguments.force);
+    let (scope, named) = &session
+        .scope_and_members(arguments.cluster.as_ref(), &arguments.members)
+        .await?;
+    let force = arguments.force;
     let cluster = session.cluster(scope).await?;
+    if arguments.rolling && !named.is_empty() {
+        return Err(Stop::Usage(err!(
+            "--rolling restarts all members, so none can be named"
+        )));
+    }
     if arguments.abort {
         return rolling_restart::abort(session, &cluster).await;
     }
@@ -75,13 +83,7 @@ pub async fn restart(session: &Session<'_>, arguments: &RestartArguments) -> Out
         return rolling_restart::run(session, scope, &cluster, arguments.pending, force).await;
     }
     let role_name = format!("'{}'", arguments.role);
-    let mut members = select(
-        scope,
-        &cluster,
-        &arguments.members,
-        arguments.role,
-        &role_name,
-    )?;
+    let mut members = select(scope, &cluster, named, arguments.role, &role_name)?;
     if arguments.any {
         members = vec![members[random_below(members.len())]];
     }

@@ -150,6 +150,31 @@ impl<'a> Session<'a> {
         scope.ok_or_else(|| Stop::Error(self.missing_scope()))
     }
 
+    /// Splits the arguments `[CLUSTER] [MEMBER]...`. The first one is a member only if no cluster has
+    /// that name, and the configured cluster has such a member.
+    pub async fn scope_and_members(
+        &self,
+        first: Option<&String>,
+        members: &[String],
+    ) -> Result<(String, Vec<String>), Stop> {
+        let scope = self.scope(first)?;
+        if let Some(configured) = self
+            .settings
+            .scope
+            .as_ref()
+            .filter(|it| **it != scope && self.is_pgherd())
+            && !exists(&self.read_cluster(&scope).await?)
+            && self
+                .read_cluster(configured)
+                .await?
+                .doc_of(&scope.as_str().into())
+                .is_some()
+        {
+            return Ok((configured.clone(), [&[scope], members].concat()));
+        }
+        Ok((scope, members.to_vec()))
+    }
+
     /// Explains why there is no default cluster.
     pub fn missing_scope(&self) -> Error {
         match &self.file {
@@ -260,12 +285,8 @@ impl<'a> Session<'a> {
     /// The error for a name that is neither the configured scope nor a cluster in the DCS. It is a
     /// typo, or a member's name in the wrong place. `patronictl` treats it as an empty cluster.
     pub async fn unknown_cluster(&self, scope: &str, cluster: &Cluster) -> Option<Error> {
-        let exists = cluster.initialize.is_some()
-            || cluster.config.is_some()
-            || cluster.leader.is_some()
-            || !cluster.members.is_empty();
         let configured = self.settings.scope.as_deref();
-        if exists || configured == Some(scope) || !self.is_pgherd() {
+        if exists(cluster) || configured == Some(scope) || !self.is_pgherd() {
             return None;
         }
         let error = format!("cluster {scope} does not exist in the DCS");
@@ -395,6 +416,13 @@ impl<'a> Session<'a> {
             .print(format!("Failed: {action}, {}", cause.text()))?;
         Ok(Verdict::Unreachable)
     }
+}
+
+fn exists(cluster: &Cluster) -> bool {
+    cluster.initialize.is_some()
+        || cluster.config.is_some()
+        || cluster.leader.is_some()
+        || !cluster.members.is_empty()
 }
 
 /// The deadline for a request to the DCS that starts now.
