@@ -4,10 +4,12 @@ use super::console::{Outcome, Stop, Verdict};
 use super::drivers::{self, Connection, Driver};
 use super::session::Session;
 use pgherd_agent::wire::postgres_options;
-use pgherd_node_config::NodeSettings;
+use pgherd_node_config::{DatabaseCredentials, NodeSettings};
 use pgherd_postgres::cached_config;
+use pgherd_sql_client::client::{ClientConnection, ClientLogin};
+use std::collections::BTreeMap;
 
-use pgherd_types::{AddressRole, HostPort, VirtualIp, err};
+use pgherd_types::{AddressRole, HostPort, Result, VirtualIp, bail, err};
 
 pub const VERIFICATION: &str = "sslmode=verify-full sslrootcert=pgherd-ca.crt";
 /// `docs/operate/clients.md` explains them.
@@ -22,6 +24,7 @@ pub async fn print_dsn(session: &Session<'_>, scope: &str, driver: Driver) -> Ou
                     postgresql.authentication.application"
         )
     })?;
+    verify_password(&settings, role).await?;
     let endpoints = endpoints(session, &settings).await;
     let mut parts = Vec::new();
     if settings.postgresql.tls.is_some()
@@ -50,6 +53,26 @@ pub async fn print_dsn(session: &Session<'_>, scope: &str, driver: Driver) -> Ou
     };
     session.console.print(connection.format(driver))?;
     Ok(Verdict::Done)
+}
+
+/// Only a rejected password is an error, because the local server may be down.
+async fn verify_password(settings: &NodeSettings, role: &DatabaseCredentials) -> Result<(), Stop> {
+    let login = ClientLogin {
+        user: role.username.clone(),
+        password: role.password.as_ref().map(|it| it.expose().to_owned()),
+        database: role.username.clone(),
+        application_name: "pgherd dsn",
+        keywords: BTreeMap::new(),
+    };
+    let HostPort { host, port } = &settings.postgresql.connect_address;
+    match ClientConnection::open(host, *port, &login).await {
+        Err(error) if error.is_wrong_password() => bail!(
+            "PostgreSQL rejects the configured password of {}, which has probably been changed in SQL",
+            role.username,
+            hint = "update postgresql.authentication.application.password on every member, or generate a new password with pgherd rotate"
+        ),
+        _ => Ok(()),
+    }
 }
 
 pub fn local_member(session: &Session<'_>, scope: &str) -> Result<NodeSettings, Stop> {

@@ -49,6 +49,10 @@ impl SqlError {
     pub fn is_response(&self) -> bool {
         matches!(self, Self::Server { .. })
     }
+    pub fn is_wrong_password(&self) -> bool {
+        self.has_code(&SqlState::INVALID_PASSWORD)
+    }
+
     pub fn is_timeout(&self) -> bool {
         matches!(self, Self::Timeout(_))
     }
