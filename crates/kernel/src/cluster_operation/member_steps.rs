@@ -6,10 +6,16 @@ use crate::steps::{acquire_once, release_once, start_unless_failing};
 use crate::verdict::Verdict;
 use crate::{LeaderLock, Reason, View};
 use core::time::Duration;
-use pgherd_types::{Cluster, Instant, Operation, Server, ShutdownCheckpoint};
+use pgherd_types::{
+    Cluster, DcsWrite, FailoverKey, Instant, Operation, Result, RevisionGuard, Server,
+    ShutdownCheckpoint, SyncMode, bail,
+};
 
 /// How often a standby checks whether it has replayed the shutdown checkpoint.
 const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a refused switchover is repeated, in addition to `loop_wait`.
+const SWITCHOVER_RETRY_PERIOD: Duration = Duration::from_secs(5);
+const SWITCHOVER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Turns the description of a step into the operation's reason.
 pub(super) type Describe = fn(&'static str) -> Reason;
@@ -102,4 +108,52 @@ pub(super) fn acquire_when_free(
     } else {
         Verdict::hold(reason)
     }
+}
+
+/// The leader requests an ordinary switchover, which restarts it as a standby.
+pub(super) fn request_switchover(
+    view: &View,
+    cluster: &Cluster,
+    now: Instant,
+) -> Result<Option<DcsWrite>> {
+    if let Some(requested_at) = view.cluster_operation.switchover_at {
+        let was_refused = view.cluster.when() > Some(requested_at)
+            && cluster.manual().is_none()
+            && view.operation.is_none();
+        // A standby that has just become synchronous is no candidate until it has read the `sync` key.
+        let retries_until =
+            view.cluster_operation.since() + view.settings.loop_wait + SWITCHOVER_RETRY_PERIOD;
+        match view.operator.refused() {
+            _ if !was_refused => return Ok(None),
+            None => bail!("the switchover failed: the request was canceled"),
+            Some(refused) if requested_at >= retries_until => {
+                bail!("the switchover failed", source = &refused.cause);
+            }
+            Some(_) if now < requested_at + SWITCHOVER_RETRY_INTERVAL => return Ok(None),
+            Some(_) => {}
+        }
+    }
+    if cluster.manual().is_some_and(|key| key.schedule.is_some()) {
+        bail!(
+            "a switchover is scheduled",
+            hint = "cancel it with pgherd flush"
+        );
+    }
+    // The standby that was restarted last may not be synchronous again yet.
+    let is_synchronous =
+        view.settings.sync_mode() != SyncMode::Off && view.settings.standby_cluster.is_none();
+    let has_candidate = !is_synchronous
+        || cluster
+            .sync
+            .active()
+            .is_some_and(|key| !key.standbys.is_empty());
+    Ok(
+        (has_candidate && cluster.manual().is_none()).then(|| DcsWrite::SetFailover {
+            request: FailoverKey {
+                leader: Some(view.me.name.clone()),
+                ..FailoverKey::default()
+            },
+            guard: RevisionGuard::At(cluster.failover.as_ref().map(|key| key.mod_revision)),
+        }),
+    )
 }

@@ -8,23 +8,20 @@
 //! If one limit, such as `max_connections`, is lowered and another is raised, the standbys are
 //! restarted both before and after the primary.
 
+use super::member_steps::request_switchover;
 use crate::state::cluster_operation::OwnRestart;
 use crate::{View, slots};
 use alloc::boxed::Box;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, ClusterOperation, DcsWrite, FailoverKey, Instant, MemberProgress, Plan, RestartPhase,
-    RestartStep, Result, RevisionGuard, RollingRestart, RunningServer, Server, Stage, SyncMode,
-    bail, err,
+    Cluster, ClusterOperation, DcsWrite, Instant, MemberProgress, Plan, RestartPhase, RestartStep,
+    RollingRestart, RunningServer, Server, Stage, SyncMode, err,
 };
 
 /// The time for the shutdown and for catching up, in addition to the start timeout.
 const STEP_ALLOWANCE: Duration = Duration::from_secs(300);
 /// A slot copy may never become safe, which must not prevent the restart of the other members.
 const SLOT_WAIT_MAX: Duration = Duration::from_secs(60);
-/// How long a refused switchover is repeated, in addition to `loop_wait`.
-const SWITCHOVER_RETRY_PERIOD: Duration = Duration::from_secs(5);
-const SWITCHOVER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The rolling restart, if it is this member's turn.
 pub(crate) fn own_step(view: &View) -> Option<(&RollingRestart, &RestartStep)> {
@@ -207,7 +204,10 @@ pub(super) fn advance(
             waited.as_secs()
         )
     } else {
-        match switch_over(view, cluster, now) {
+        own_step(view)
+            .filter(|(_, step)| step.switches_over)
+            .and(old_server(view))?;
+        match request_switchover(view, cluster, now) {
             Ok(request) => return request,
             Err(cause) => cause,
         }
@@ -218,52 +218,4 @@ pub(super) fn advance(
         error,
         ..restart.clone()
     })
-}
-
-/// On its own turn, the leader requests an ordinary switchover, which restarts it as a standby.
-fn switch_over(view: &View, cluster: &Cluster, now: Instant) -> Result<Option<DcsWrite>> {
-    let wanted = own_step(view).filter(|(_, step)| step.switches_over);
-    let Some((own, _)) = wanted.and(old_server(view)) else {
-        return Ok(None);
-    };
-    if let Some(requested_at) = own.switchover_at {
-        let was_refused = view.cluster.when() > Some(requested_at)
-            && cluster.manual().is_none()
-            && view.operation.is_none();
-        // A standby that has just become synchronous is no candidate until it has read the `sync` key.
-        let retries_until =
-            view.cluster_operation.since() + view.settings.loop_wait + SWITCHOVER_RETRY_PERIOD;
-        match view.operator.refused() {
-            _ if !was_refused => return Ok(None),
-            None => bail!("the switchover failed: the request was canceled"),
-            Some(refused) if requested_at >= retries_until => {
-                bail!("the switchover failed", source = &refused.cause);
-            }
-            Some(_) if now < requested_at + SWITCHOVER_RETRY_INTERVAL => return Ok(None),
-            Some(_) => {}
-        }
-    }
-    if cluster.manual().is_some_and(|key| key.schedule.is_some()) {
-        bail!(
-            "a switchover is scheduled",
-            hint = "cancel it with pgherd flush"
-        );
-    }
-    // The standby that was restarted last may not be synchronous again yet.
-    let is_synchronous =
-        view.settings.sync_mode() != SyncMode::Off && view.settings.standby_cluster.is_none();
-    let has_candidate = !is_synchronous
-        || cluster
-            .sync
-            .active()
-            .is_some_and(|key| !key.standbys.is_empty());
-    Ok(
-        (has_candidate && cluster.manual().is_none()).then(|| DcsWrite::SetFailover {
-            request: FailoverKey {
-                leader: Some(view.me.name.clone()),
-                ..FailoverKey::default()
-            },
-            guard: RevisionGuard::At(cluster.failover.as_ref().map(|key| key.mod_revision)),
-        }),
-    )
 }

@@ -16,6 +16,8 @@ pub struct OperationMemory {
     witnessed: Option<u64>,
     /// This member's step of a rolling restart.
     pub restart: Option<OwnRestart>,
+    /// When the DCS accepted this leader's last request for a switchover.
+    pub switchover_at: Option<Instant>,
     /// The task that is running.
     pub task: Option<UpgradeTask>,
     /// The last step or task of the upgrade, if it has failed.
@@ -53,8 +55,6 @@ pub struct OwnRestart {
     /// No restart is pending, and the operation is limited to members with one.
     pub is_skipped: bool,
     pub has_begun: bool,
-    /// When the DCS accepted this leader's last request for a switchover.
-    pub switchover_at: Option<Instant>,
     pub error: Option<Error>,
 }
 
@@ -90,7 +90,7 @@ impl OperationMemory {
         }) {
             self.witnessed = Some(operation.id);
         }
-        self.restart = None;
+        (self.restart, self.switchover_at) = (None, None);
         self.position = position.map(|position| (position, now));
     }
 

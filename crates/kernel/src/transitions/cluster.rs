@@ -246,7 +246,7 @@ impl View {
                     self.dcs_rollback.repaired(request.at, Duration::ZERO);
                 }
             }
-            DcsWrite::SetFailover { .. } => self.switchover_requested(now),
+            DcsWrite::SetFailover { .. } => self.cluster_operation.switchover_at = Some(now),
             DcsWrite::ReserveTimeline { timeline, seen } => {
                 let took_over = self.leadership.took_over_on().is_some();
                 self.lineage.reserved_after(*seen, took_over);

@@ -75,12 +75,6 @@ impl View {
         }
     }
 
-    pub(super) fn switchover_requested(&mut self, now: Instant) {
-        if let Some(own) = &mut self.cluster_operation.restart {
-            own.switchover_at = Some(now);
-        }
-    }
-
     /// `pg_upgrade` and a restore run a private server in the data directory. The former also hides
     /// the control file.
     pub(super) fn shows_private_server(&self, state: &PostgresState) -> bool {
