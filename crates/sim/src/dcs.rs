@@ -743,6 +743,7 @@ impl World {
                     DcsWrite::ClearFailover { seen } => {
                         cluster.failover.as_ref().map(|key| key.mod_revision) == Some(*seen)
                     }
+                    DcsWrite::Records(records) => records.revision == cluster.records.revision,
                     DcsWrite::Operation(operation) => key::is_unchanged(cluster, operation),
                     DcsWrite::ChangeSystem(change) => {
                         ours && key::is_unchanged(cluster, &change.operation)

@@ -411,7 +411,11 @@ impl Etcd {
                 key::change_system(cluster, change);
                 true
             }
-            DcsWrite::Operation(_) | DcsWrite::ChangeSystem(_) => false,
+            DcsWrite::Records(records) if records.revision == cluster.records.revision => {
+                key::put_records(cluster, records);
+                true
+            }
+            DcsWrite::Records(_) | DcsWrite::Operation(_) | DcsWrite::ChangeSystem(_) => false,
             DcsWrite::ClaimInitialize if cluster.initialize.is_none() => {
                 let Some(lease) = attached else {
                     return Reply::LeaseGone;
@@ -604,6 +608,7 @@ impl Etcd {
         write: &DcsWrite,
     ) -> bool {
         match write {
+            DcsWrite::Records(records) => records.by_name == cluster.records.by_name,
             DcsWrite::Operation(operation) => key::shows(cluster, operation),
             DcsWrite::ChangeSystem(change) => key::shows(cluster, &change.operation),
             DcsWrite::ClaimInitialize => {

@@ -2,8 +2,8 @@
 
 use crate::{
     ChangeIndex, ClusterOperation, FailoverKey, FailoverSummary, HistoryRow, LeaseId, Lsn, Member,
-    MemberDoc, MemberName, Revision, Role, ServerPhase, Settings, SyncSeen, SystemId, Timeline,
-    TimelineCause, TimelineOrigin, Upgrade, WalPadding,
+    MemberDoc, MemberName, MemberRecords, Revision, Role, ServerPhase, Settings, SyncSeen,
+    SystemId, Timeline, TimelineCause, TimelineOrigin, Upgrade, WalPadding,
 };
 use std::collections::BTreeMap;
 
@@ -132,6 +132,8 @@ pub struct Cluster {
     pub operation: Option<ClusterOperation>,
     /// The revision of that key, even if it is invalid.
     pub operation_revision: Option<Revision>,
+    /// `member_records`, a pgherd extension.
+    pub records: MemberRecords,
 }
 
 impl Cluster {

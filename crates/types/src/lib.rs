@@ -27,6 +27,7 @@ pub mod local_commits;
 pub mod lsn;
 pub mod manual;
 pub mod member;
+pub mod member_record;
 pub mod network;
 pub mod node_status;
 pub mod observed_lease;
@@ -79,6 +80,7 @@ pub use manual::{
     RestartRequest, Schedule, ScheduledRestart,
 };
 pub use member::{Member, MemberDoc, MemberName, Role};
+pub use member_record::{MemberRecord, MemberRecords, RecordedState};
 pub use network::SlowNetwork;
 pub use node_status::{NodeStatus, RefusedRequest};
 pub use observed_lease::ObservedLease;

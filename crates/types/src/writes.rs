@@ -2,7 +2,7 @@
 
 use crate::{
     ClusterOperation, Error, FailoverKey, FailoverSummary, HistoryRow, LeaderKey, Lsn, MemberDoc,
-    MemberName, Revision, StatusKey, SyncNames, SystemId, Timeline,
+    MemberName, MemberRecords, Revision, StatusKey, SyncNames, SystemId, Timeline,
 };
 use std::collections::BTreeMap;
 
@@ -62,6 +62,8 @@ pub enum DcsWrite {
     Failsafe(BTreeMap<MemberName, String>),
     /// Write `operation`, if the key is still at the revision in the value.
     Operation(Box<ClusterOperation>),
+    /// Write `member_records`, if the key is still at the revision in the value.
+    Records(MemberRecords),
     /// Commit or revert a major upgrade or a restore. Requires the lock, and a DCS with transactions.
     ChangeSystem(Box<SystemChange>),
 }
@@ -84,6 +86,7 @@ impl DcsWrite {
             Self::SetFailover { .. } | Self::ClearFailover { .. } => "failover",
             Self::Sync(_) | Self::DropSync { .. } => "sync",
             Self::Failsafe(_) => "failsafe",
+            Self::Records(_) => MemberRecords::KEY,
             Self::Operation(_) | Self::ChangeSystem(_) => "operation",
         }
     }

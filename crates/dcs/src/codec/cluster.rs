@@ -4,8 +4,8 @@ use super::member::decode_member;
 use super::{Complaint, Faults, failovers, manual, scalars};
 use crate::Layout;
 use pgherd_types::{
-    ChangeIndex, Cluster, Error, LeaderKey, LeaseId, Lsn, Member, MemberName, Revision,
-    TimelineCause, TimelineOrigin,
+    ChangeIndex, Cluster, Error, LeaderKey, LeaseId, Lsn, Member, MemberName, MemberRecords,
+    Revision, TimelineCause, TimelineOrigin,
 };
 
 /// A key as the DCS stores it.
@@ -77,6 +77,7 @@ pub fn cluster(layout: &Layout, revision: i64, keys: &[KeyValue]) -> (Cluster, V
                 cluster.operation = super::operation::operation(&kv.value, revision, &mut faults);
                 cluster.operation_revision = Some(revision);
             }
+            b"member_records" => cluster.records = records(kv, &mut faults),
             b"failsafe" => cluster.failsafe = manual::failsafe(&kv.value, &mut faults),
             other => {
                 if let Some(name) = name_in_member_key(other) {
@@ -87,6 +88,7 @@ pub fn cluster(layout: &Layout, revision: i64, keys: &[KeyValue]) -> (Cluster, V
         }
         complaints.extend(faults.into_text().map(|what| complaint(kv, what)));
     }
+    cluster.hide_removed_members();
     cluster.status_is_leaders = status_at > leader_since;
     if cluster.status.optime.is_zero()
         && let Some(kv) = legacy_optime
@@ -120,7 +122,7 @@ fn legacy_recovery(cluster: &Cluster) -> Option<TimelineOrigin> {
 /// True if [`cluster`] decodes this key, which is named without the cluster's prefix.
 pub(crate) fn is_known_key(name: &str) -> bool {
     const NAMES: &str = "initialize leader status optime/leader history failover_history timeline \
-                         config failover sync operation failsafe";
+                         config failover sync operation failsafe member_records";
     NAMES.split(' ').any(|it| it == name) || name_in_member_key(name.as_bytes()).is_some()
 }
 
@@ -164,6 +166,15 @@ fn timeline(kv: &KeyValue, faults: &mut Faults) -> Option<pgherd_types::Timeline
         faults.add("not a timeline number: ignored");
     }
     timeline
+}
+
+fn records(kv: &KeyValue, faults: &mut Faults) -> MemberRecords {
+    let parsed = serde_json::from_slice(&kv.value)
+        .inspect_err(|error| faults.add(format!("not a map of member records ({error}): ignored")));
+    MemberRecords {
+        by_name: parsed.unwrap_or_default(),
+        revision: Some(Revision::new(kv.mod_revision)),
+    }
 }
 
 fn member(name: &[u8], kv: &KeyValue, faults: &mut Faults) -> Member {

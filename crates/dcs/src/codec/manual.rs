@@ -116,6 +116,10 @@ pub fn operators_value(write: &DcsWrite) -> DcsResult<(Vec<u8>, RevisionGuard)> 
         }
         DcsWrite::SetFailover { request, guard } => Ok((encode_failover(request), *guard)),
         DcsWrite::ClearFailover { seen } => Ok((b"{}".to_vec(), RevisionGuard::At(Some(*seen)))),
+        DcsWrite::Records(records) => Ok((
+            serde_json::to_vec(records).unwrap_or_default(),
+            RevisionGuard::At(records.revision),
+        )),
         DcsWrite::Operation(operation) => Ok((
             super::encode_operation(operation),
             RevisionGuard::At(operation.revision),

@@ -120,6 +120,7 @@ impl<S: KeyStore> Writer<'_, S> {
             DcsWrite::ReplaceConfig { .. }
             | DcsWrite::SetFailover { .. }
             | DcsWrite::Operation(_)
+            | DcsWrite::Records(_)
             | DcsWrite::ClearFailover { .. } => self.operators_write(&write, deadline).await,
         }
     }

@@ -49,6 +49,7 @@ impl Etcd2 {
             DcsWrite::ReplaceConfig { .. }
             | DcsWrite::SetFailover { .. }
             | DcsWrite::Operation(_)
+            | DcsWrite::Records(_)
             | DcsWrite::ClearFailover { .. } => {
                 return self.operators_write(&write, deadline).await;
             }
@@ -87,6 +88,7 @@ impl Etcd2 {
             | DcsWrite::ReplaceConfig { .. }
             | DcsWrite::SetFailover { .. }
             | DcsWrite::Operation(_)
+            | DcsWrite::Records(_)
             | DcsWrite::ClearFailover { .. } => self.operators_write(&write, deadline).await,
         }
     }

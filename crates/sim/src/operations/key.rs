@@ -1,10 +1,11 @@
-//! The two writes of the `operation` key.
+//! The writes of cluster operations.
 
 use crate::dcs::Kind;
 use crate::etcd::next_revision;
 use crate::world::World;
 use pgherd_types::{
-    Cluster, ClusterOperation, DcsWrite, Initialize, StatusKey, SyncKey, SyncSeen, SystemChange,
+    Cluster, ClusterOperation, DcsWrite, Initialize, MemberRecords, StatusKey, SyncKey, SyncSeen,
+    SystemChange,
 };
 
 /// Is the key still at the revision from which this value was derived?
@@ -24,6 +25,14 @@ pub fn put(cluster: &mut Cluster, operation: &ClusterOperation) {
         revision,
         ..operation.clone()
     });
+}
+
+pub fn put_records(cluster: &mut Cluster, records: &MemberRecords) {
+    cluster.records = MemberRecords {
+        revision: Some(next_revision(cluster)),
+        ..records.clone()
+    };
+    cluster.hide_removed_members();
 }
 
 /// The transaction that commits or reverts a major upgrade.
