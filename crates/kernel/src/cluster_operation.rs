@@ -39,7 +39,7 @@ mod tests;
 
 use crate::steps::reacquire;
 use crate::verdict::Verdict;
-use crate::{LeaderLock, View};
+use crate::{LeaderLock, Reason, View};
 use pgherd_types::{Instant, MemberProgress, OperationTask};
 use steps::Due;
 
@@ -64,6 +64,12 @@ pub(crate) fn verdict(view: &View, now: Instant) -> Option<Verdict> {
         LeaderLock::KeyMissing { .. } => reacquire(view, now),
         LeaderLock::Held { .. } | LeaderLock::NotHeld => verdict,
     })
+}
+
+/// A removed member keeps its data, but runs no server.
+pub(crate) fn removed(view: &View, now: Instant) -> Verdict {
+    member_steps::step_down(view, |_| Reason::MemberRemoved, now)
+        .unwrap_or_else(|| Verdict::hold(Reason::MemberRemoved))
 }
 
 /// Until then, a write would compare the previous revision.

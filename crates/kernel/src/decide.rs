@@ -10,7 +10,7 @@ use crate::situation::Situation;
 use crate::state::update::ViewUpdate;
 use crate::steps::release_once;
 use crate::verdict::Verdict;
-use crate::{Decision, Reason, View, standby_cluster, upkeep};
+use crate::{Decision, Reason, View, cluster_operation, standby_cluster, upkeep};
 use alloc::borrow::ToOwned;
 use core::time::Duration;
 use pgherd_types::{Instant, Now};
@@ -36,6 +36,7 @@ pub fn decide(view: &View, now: Now) -> Decision {
             api_url: api_url.to_owned(),
         }),
         Situation::Unmanaged(running) => adopt::adopt(view, running, now),
+        Situation::Removed => cluster_operation::removed(view, at),
         Situation::NoCluster => Verdict::hold(Reason::WaitingForDcs),
         Situation::UnleasedLeaderKey => lead::remove_key_without_lease(view, at),
         Situation::Empty(cluster) => bootstrap::empty(view, cluster, at),

@@ -19,6 +19,8 @@ pub enum Reason {
     WaitingForDcs,
     /// Another running node has the same name, so this agent exits.
     NameTaken { me: MemberName, api_url: String },
+    /// `pgherd member remove` has removed this member, so PostgreSQL stays stopped.
+    MemberRemoved,
     /// The DCS is unreachable, so this node keeps its current role.
     DcsNotAccessible,
     /// An operation such as a start, stop, clone, rewind or promotion is running.

@@ -34,6 +34,8 @@ pub enum Situation<'v> {
     NothingKnown,
     /// The postmaster has exited, but backends are still running.
     Orphaned,
+    /// An operator has removed this member from the cluster.
+    Removed,
     /// A reinitialization is pending.
     Reinitialize(&'v Cluster),
     /// A primary that no agent manages yet.
@@ -125,6 +127,9 @@ impl<'v> Situation<'v> {
         }
         if let (Some(running), LeaderLock::NotHeld) = (view.unmanaged_primary(), lock) {
             return Self::Unmanaged(running);
+        }
+        if view.is_removed() {
+            return Self::Removed;
         }
         // Without a leader to clone from, the existing data directory is kept.
         let led_by_another = |c: &&Arc<Cluster>| c.other_leader(&view.me.name).is_some();

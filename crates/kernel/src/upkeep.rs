@@ -323,7 +323,13 @@ impl<'v> UpkeepPlanner<'v> {
             .as_ref()
             .is_some_and(|request| request.pending(self.now, view.settings.retry_timeout));
         let lease_is_open = move_is_pending || self.upkeep.new_ttl.is_some();
-        if lease_is_open || view.namesake().is_some() {
+        // Reads do not show the key of a removed member, so it would be rewritten forever.
+        let is_final = view.is_removed()
+            && view
+                .requests
+                .published_member()
+                .is_some_and(|it| it.is_down());
+        if lease_is_open || is_final || view.namesake().is_some() {
             return;
         }
         let Some(doc) = member_doc(view, verdict, self.now) else {

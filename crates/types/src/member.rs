@@ -210,6 +210,8 @@ pub struct MemberDoc {
     pub standbys: BTreeMap<MemberName, StandbyLag>,
     /// pgherd extension: the agent takes part in cluster operations.
     pub runs_operations: bool,
+    /// The agent supports member records and the rotation of secrets.
+    pub reads_records: bool,
     /// pgherd extension: the member's acknowledgement for the cluster operation.
     pub operation: Option<MemberProgress>,
     /// pgherd extension, on a member with a `backup` section.

@@ -4,6 +4,8 @@
 use serde::Serialize;
 use serde_json::{Map, Value};
 
+const DRAINED: &str = "drained";
+
 /// The tags that pgherd acts on. All others are kept as text for display.
 #[derive(Clone, PartialEq, Debug, Default, Serialize)]
 pub struct Tags {
@@ -70,6 +72,29 @@ impl Tags {
     }
     pub fn allows_promotion(&self) -> bool {
         self.priority() > 0
+    }
+
+    /// The tags of a drained member: it takes no role and no clients, but keeps replicating.
+    #[must_use]
+    pub fn drained(&self) -> Self {
+        const SET: [&str; 4] = [DRAINED, "nofailover", "noloadbalance", "nosync"];
+        const UNSET: [&str; 3] = ["clonefrom", "failover_priority", "sync_priority"];
+        let mut shown = self.shown.clone();
+        shown.retain(|(name, _)| !SET.iter().chain(&UNSET).any(|it| it == name));
+        shown.extend(SET.map(|name| (name.to_owned(), true.to_string())));
+        Self {
+            nofailover: true,
+            noloadbalance: true,
+            nosync: true,
+            nostream: self.nostream,
+            replicatefrom: self.replicatefrom.clone(),
+            shown,
+            ..Self::default()
+        }
+    }
+
+    pub fn is_drained(&self) -> bool {
+        self.shown.iter().any(|(name, _)| name == DRAINED)
     }
 }
 

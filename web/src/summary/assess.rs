@@ -65,7 +65,7 @@ pub fn summary(inputs: &Inputs) -> Summary {
         phase_age: inputs.phase_age,
     };
     let mut departed = inputs.departures.clone();
-    departed.retain(|name, _| observed.member(name).is_none());
+    departed.retain(|name, _| observed.member(name).is_none() && cluster.records.is_active(name));
 
     let conditions = conditions::reported(&observed);
     let mut problems = health::problems(&observed, &conditions, &departed);

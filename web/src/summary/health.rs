@@ -42,6 +42,11 @@ pub fn problems(
         let text = format!("{name} has left the cluster and has not rejoined");
         Problem::new("member_departed", Warning, text).of(name)
     }));
+    problems.retain(|it| {
+        !it.member
+            .as_ref()
+            .is_some_and(|name| observed.is_down_as_planned(name))
+    });
     if observed.status.settings.pause {
         problems.push(Problem::new("paused", Warning, "maintenance mode is on"));
     }
@@ -59,7 +64,7 @@ pub fn verdict(observed: &Observed, problems: &[Problem]) -> Verdict {
     let leader = observed.leader().map_or("", ObservedMember::name);
     let serving = observed
         .standbys()
-        .filter(|it| !observed.is_planned_stop(it));
+        .filter(|it| !observed.is_planned_stop(it) && !observed.is_down_as_planned(it.name()));
     let replicas = match serving.count() {
         0 => "no replicas".to_owned(),
         1 => "1 replica".to_owned(),

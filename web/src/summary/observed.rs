@@ -47,6 +47,14 @@ impl<'a> Observed<'a> {
         self.leader().filter(|leader| leader.is_running())
     }
 
+    /// Whether this member is drained and not running.
+    pub fn is_down_as_planned(&self, name: &str) -> bool {
+        !self.cluster.records.is_active(name)
+            && self
+                .member(name)
+                .is_some_and(|it| !it.is_leader && !it.is_running())
+    }
+
     /// Whether a cluster operation explains that this member is stopped or not streaming.
     pub fn is_planned_stop(&self, member: &ObservedMember) -> bool {
         !member.is_unreachable() && is_planned_stop(self.cluster, &member.key.name)

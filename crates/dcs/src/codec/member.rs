@@ -159,6 +159,7 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
         progress: document.or_default("pgherd_progress"),
         standbys: document.or_default("pgherd_standbys"),
         runs_operations: is_true("pgherd_runs_operations"),
+        reads_records: is_true("pgherd_reads_records"),
         operation: document.or_default("pgherd_operation"),
         backup: document.or_default("pgherd_backup"),
     }
@@ -315,6 +316,7 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
     put("pgherd_standbys", unless_empty(json!(doc.standbys)));
     put("pgherd_poolers", json!(doc.poolers));
     put("pgherd_runs_operations", flag(doc.runs_operations));
+    put("pgherd_reads_records", flag(doc.reads_records));
     put("pgherd_operation", json!(doc.operation));
     put("pgherd_backup", older_fields::backup(doc));
     put(

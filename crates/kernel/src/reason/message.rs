@@ -35,6 +35,10 @@ impl Reason {
                 hint = "if this persists, check the {store} addresses, the network and the TLS \
                         certificates"
             ),
+            Self::MemberRemoved => err!(
+                "this member has been removed from the cluster, so PostgreSQL stays stopped",
+                hint = "disable pgherd on this machine, or readmit it with pgherd member undrain"
+            ),
             Self::NameTaken { me, api_url } => err!(
                 "Can't start; there is already a node named '{me}' running at {api_url}",
                 hint = "set a unique name in the configuration file"

@@ -108,6 +108,7 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         progress: progress::of(view),
         standbys: view.standby_lags.published(),
         runs_operations: true,
+        reads_records: true,
         operation: None,
         backup: view
             .me

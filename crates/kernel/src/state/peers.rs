@@ -131,6 +131,10 @@ impl Peers {
         self.known.values().filter_map(of).max()
     }
 
+    pub fn forget(&mut self, name: &MemberName) {
+        self.known.remove(name);
+    }
+
     pub fn forget_timelines(&mut self) {
         for peer in self.known.values_mut() {
             peer.responded_on = None;

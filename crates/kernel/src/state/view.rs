@@ -180,6 +180,8 @@ pub enum Unmanaged {
 #[derive(Clone, Debug, Default)]
 pub struct View {
     pub me: Me,
+    /// The configured tags, while `me` has those of a drained member.
+    pub(crate) undrained_tags: Option<Tags>,
     /// The effective dynamic configuration.
     pub settings: Settings,
     /// When the agent started.
@@ -308,6 +310,12 @@ impl View {
     pub fn reachable_cluster(&self) -> Option<&Arc<Cluster>> {
         self.cluster.get().filter(|_| self.dcs_lost_since.is_none())
     }
+    pub(crate) fn is_removed(&self) -> bool {
+        self.cluster
+            .get()
+            .is_some_and(|it| it.records.is_removed(self.me.name.as_str()))
+    }
+
     pub(crate) fn members(&self) -> impl Iterator<Item = &Member> {
         let cluster = self.cluster.get();
         cluster.into_iter().flat_map(|it| it.members.values())

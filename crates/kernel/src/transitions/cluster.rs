@@ -10,8 +10,8 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, DcsError, DcsWrite, Instant, LeaderKey, Operation, Role, Settings, SyncMode, SyncName,
-    SyncWrite,
+    Cluster, DcsError, DcsWrite, Instant, LeaderKey, MemberRecords, Operation, RecordedState, Role,
+    Settings, SyncMode, SyncName, SyncWrite, Tags,
 };
 
 impl View {
@@ -39,6 +39,7 @@ impl View {
             self.failsafe.release();
         }
         self.lock_read(&cluster, now);
+        self.records_read(&cluster.records);
         self.members_read(&cluster, now);
         self.replica_address
             .cluster_read(&cluster, &self.me.replica_ips, now);
@@ -176,6 +177,27 @@ impl View {
             self.leadership.succeeded();
         }
         self.failsafe.leader_read(leader);
+    }
+
+    fn records_read(&mut self, records: &MemberRecords) {
+        let is_drained = !records.is_active(self.me.name.as_str());
+        if is_drained != self.undrained_tags.is_some() {
+            let configured = self.undrained_tags.as_ref().unwrap_or(&self.me.tags);
+            self.take_tags(configured.clone(), is_drained);
+        }
+        for name in records.in_state(RecordedState::Removed) {
+            self.peers.forget(name);
+            for slot in [name.slot_name(), name.unique_slot_name()] {
+                self.slots.wanted_at.remove(&slot);
+            }
+        }
+    }
+
+    pub(super) fn take_tags(&mut self, configured: Tags, is_drained: bool) {
+        (self.me.tags, self.undrained_tags) = match is_drained {
+            true => (configured.drained(), Some(configured)),
+            false => (configured, None),
+        };
     }
 
     fn members_read(&mut self, cluster: &Cluster, now: Instant) {

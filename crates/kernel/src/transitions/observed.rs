@@ -92,7 +92,7 @@ impl View {
                 }
                 self.take_settings(settings, now);
             }
-            Observation::Tags(tags) => self.me.tags = tags,
+            Observation::Tags(tags) => self.take_tags(tags, self.undrained_tags.is_some()),
             Observation::Certificates(fingerprints) => self.me.certificates = fingerprints,
             Observation::Conditions(conditions) => self.me.conditions = conditions,
             Observation::SharedSettings(settings) => self.me.shared_settings = settings,
