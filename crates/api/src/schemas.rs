@@ -135,6 +135,8 @@ pub struct StoreStatus {
     #[serde(default)]
     #[schema(value_type = std::collections::BTreeMap<String, Vec<String>>)]
     pub replaced_binaries: std::collections::BTreeMap<String, Vec<pgherd_types::Program>>,
+    #[serde(skip)]
+    pub older_agents: Vec<String>,
 }
 
 #[derive(Deserialize, ToSchema)]

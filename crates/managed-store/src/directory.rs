@@ -4,7 +4,7 @@ use crate::keys::KeyCopy;
 use crate::secret::Secret;
 use pgherd_membership::{EtcdMember, Record, StoreId};
 use pgherd_state_file::StateFile;
-use pgherd_types::{Error, Result, ResultExt, bail, err};
+use pgherd_types::{Error, MemberRecords, Result, ResultExt, bail, err};
 use rustix::fs::{FlockOperation, flock};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -115,6 +115,11 @@ pub(crate) fn copy_state(from: &Path, to: &Path) -> Result<()> {
 pub(crate) fn read_keys(directory: &Path) -> KeyCopy {
     let keys = read_json(&directory.join(KEYS));
     keys.ok().flatten().unwrap_or_default()
+}
+
+/// The member records as this node has last read them.
+pub fn saved_records(directory: &Path) -> MemberRecords {
+    read_keys(directory).records()
 }
 
 pub(crate) fn write_keys(directory: &Path, keys: &KeyCopy) -> Result<()> {

@@ -2,7 +2,9 @@
 //! etcd that starts without a quorum serves no requests at all.
 
 use pgherd_dynamic_config::DynamicConfig;
-use pgherd_types::{Settings, StatusKey, StoreRecovery, WallTime, millis};
+use pgherd_types::{
+    MemberRecords, RecordedState, Settings, StatusKey, StoreRecovery, WallTime, millis,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +12,13 @@ use std::time::Duration;
 
 /// Without `initialize`, a node with an empty disk would create a new database and become the
 /// leader.
-const RESTORED: [&str; 4] = ["initialize", "config", "history", "timeline"];
+const RESTORED: [&str; 5] = [
+    "initialize",
+    "config",
+    "history",
+    "timeline",
+    MemberRecords::KEY,
+];
 /// Copied only for the names in it. An outdated `sync` key could make a lagging standby look safe.
 const SYNC: &str = "sync";
 const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(60);
@@ -54,11 +62,15 @@ impl KeyCopy {
             // `initialize` is empty during a bootstrap.
             (!value.is_empty()).then_some((name, value))
         };
-        Self {
+        let mut copy = Self {
             version,
             values: all.into_iter().filter_map(select).collect(),
             ..Self::default()
+        };
+        for name in copy.records().in_state(RecordedState::Removed) {
+            copy.values.remove(&format!("{MEMBERS}{name}"));
         }
+        copy
     }
 
     pub(crate) fn confirmed(self, at: WallTime, witnesses: &BTreeSet<String>) -> Self {
@@ -78,8 +90,11 @@ impl KeyCopy {
         let present = self.databases().into_keys().filter(is_tracked);
         self.unlisted.clone_from(&previous.unlisted);
         self.unlisted.extend(present.map(|name| (name, now)));
+        let records = self.records();
         self.unlisted.retain(|name, seen_at| {
-            !is_listed(name) && now.abs_diff(*seen_at) < millis(UNLISTED_RETENTION)
+            !is_listed(name)
+                && !records.is_removed(name)
+                && now.abs_diff(*seen_at) < millis(UNLISTED_RETENTION)
         });
         let urls = previous
             .unlisted_urls
@@ -134,6 +149,12 @@ impl KeyCopy {
         let text = self.values.get("config");
         let config = text.and_then(|text| DynamicConfig::first(text).ok());
         config.unwrap_or_default().settings
+    }
+
+    pub(crate) fn records(&self) -> MemberRecords {
+        let text = self.values.get(MemberRecords::KEY);
+        text.and_then(|it| serde_json::from_str(it).ok())
+            .unwrap_or_default()
     }
 
     /// The `api_url` of each database member.

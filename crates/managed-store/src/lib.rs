@@ -26,7 +26,7 @@ mod supervisor;
 
 pub use agents::Agents;
 pub use client::locate;
-pub use directory::is_in_use;
+pub use directory::{is_in_use, saved_records};
 pub use etcd::process::{binary_version, find_etcd};
 pub use keys::KeyCopy;
 pub use link::Link;

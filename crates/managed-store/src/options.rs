@@ -3,7 +3,7 @@
 use crate::secret::Secret;
 use pgherd_membership::Data;
 use pgherd_tls::ClientFiles;
-use pgherd_types::{Result, bail};
+use pgherd_types::{MemberRecords, Result, bail};
 use std::path::PathBuf;
 
 /// Distributions start their own etcd on 2379 and 2380.
@@ -38,6 +38,25 @@ impl Access {
         match (&self.own, self.members.is_empty()) {
             (Some((own, _)), true) => vec![own.clone()],
             _ => self.members.clone(),
+        }
+    }
+
+    /// Applies the voters that operators have added or removed. A record takes precedence over
+    /// `store.members`, which may be years old.
+    pub fn apply(&mut self, records: &MemberRecords) {
+        if self.members.is_empty() {
+            return;
+        }
+        for (name, record) in records.by_name.iter().filter(|(_, it)| it.voter.is_some()) {
+            self.members.retain(|it| it.name != name.as_str());
+            let address = record
+                .address
+                .clone()
+                .filter(|_| record.voter == Some(true));
+            self.members.extend(address.map(|address| Agent {
+                name: name.to_string(),
+                address,
+            }));
         }
     }
 

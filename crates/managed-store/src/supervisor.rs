@@ -206,6 +206,7 @@ impl Running {
         let pause = match (&action, wait) {
             _ if error.is_some() => WAIT_INTERVAL,
             _ if result.is_err() => BUSY_INTERVAL,
+            _ if round.facts.records != self.state.keys.records() => PROGRESS_INTERVAL,
             (Action::Idle, _) if status.quorum && status.problems.is_empty() => IDLE_INTERVAL,
             (_, Some(Wait::InProgress | Wait::Contact | Wait::Leases(..=2))) => BUSY_INTERVAL,
             (Action::Idle, _) | (_, Some(_)) => WAIT_INTERVAL,

@@ -6,7 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 use derive_more::Display;
-use pgherd_types::{Error, Instant};
+use pgherd_types::{Error, Instant, MemberRecords};
 use serde::{Deserialize, Serialize};
 
 /// Every request to the store passes through etcd's leader, so a more distant witness is avoided.
@@ -130,6 +130,8 @@ pub struct Report {
     /// The listed agents that this agent has reached at their listed addresses, and their peer URLs.
     /// `None` from a release that does not report them.
     pub reached: Option<BTreeMap<String, String>>,
+    /// The agent applies the member records to `listed`.
+    pub reads_records: bool,
 }
 
 impl Report {
@@ -231,6 +233,7 @@ pub struct Facts {
     pub is_damaged: bool,
     /// The store that this node left for an external DCS.
     pub retired: Option<StoreId>,
+    pub records: MemberRecords,
     /// The etcd members that responded.
     pub probes: Vec<Probe>,
 }

@@ -7,13 +7,13 @@
 //! | a member's data | a quorum whose member list lacks it | set the data directory aside |
 //! | a member's data, on which etcd keeps failing | all other voters are healthy | set the data directory aside |
 //! | a member's data, but another name or address | no agent has reached this node, or the member responds elsewhere | wait |
+//! | the data of etcd's leader | a member that `pgherd member remove` has removed, and that no agent lists | remove it |
 //! | a member's data | anything else | start or adopt etcd; promote it if it is a learner |
 //! | no data | a quorum, whose agents list and have reached this node | remove its old entry, and join as a learner |
 //! | no data | a store without a quorum | wait |
 //! | no data, and no record of a store | all respond with the same list, and no agent in contact has had a store | the first listed node with the oldest minor version of etcd founds the store, 3 s after its start at the earliest |
 //! | no data, and no record of a store | an agent is unreachable | wait |
 
-use crate::MemberId;
 use crate::action::{Action, Launch, Wait, claim};
 use crate::compatibility::{check_binary, check_change, check_start};
 use crate::facts::{Data, Facts, Identity, Process, Record, StoreId};
@@ -22,6 +22,7 @@ use crate::hang::HangWatch;
 use crate::identity;
 use crate::joining::{self, Joining, LearnerWatch};
 use crate::maintenance::Maintenance;
+use crate::{MemberId, requests};
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -194,7 +195,8 @@ impl Planner {
                 None => Action::Promote(entry.id),
             };
         }
-        self.maintenance.step(facts, view)
+        requests::due_removal(facts, view)
+            .map_or_else(|| self.maintenance.step(facts, view), Action::Remove)
     }
 
     fn without_data(&mut self, facts: &Facts, store: StoreId) -> Action {

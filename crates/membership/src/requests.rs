@@ -40,7 +40,7 @@ pub fn check_removal(facts: &Facts, target: &str) -> Result<MemberId> {
         bail!(
             "{agent} still has {} in store.members",
             member.name,
-            hint = "change the list on every node, reload them, and try again"
+            hint = "use pgherd member remove, or change the list on every node and reload them"
         );
     }
     let remaining = view.voters().filter(|voter| voter.id != member.id).count();
@@ -48,6 +48,21 @@ pub fn check_removal(facts: &Facts, target: &str) -> Result<MemberId> {
         true => Ok(member.id),
         false => Err(would_lose_quorum()),
     }
+}
+
+/// A member whose record says that it no longer votes. The agent of etcd's leader removes it, or any
+/// agent if that one is down.
+pub(crate) fn due_removal(facts: &Facts, view: &Probe) -> Option<MemberId> {
+    let leader = &view.member(view.leader?)?.name;
+    if facts.contacts().any(|(name, _)| name == leader) {
+        return None;
+    }
+    let mut former = facts
+        .records
+        .by_name
+        .iter()
+        .filter(|(_, it)| it.voter == Some(false));
+    former.find_map(|(name, _)| check_removal(facts, name.as_str()).ok())
 }
 
 /// `pgherd store recover`, with this node as the founder of the new store.

@@ -7,7 +7,7 @@ use crate::planner::other_stores;
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use pgherd_types::{Error, Program, err};
+use pgherd_types::{Error, Program, RecordedState, err};
 use serde::{Deserialize, Serialize};
 
 /// The other members may have a quorum on the far side of a network partition.
@@ -35,6 +35,9 @@ pub struct StoreStatus {
     /// By member, `etcd` and `witness` if their binaries have been replaced since they started.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub replaced_binaries: BTreeMap<String, Vec<Program>>,
+    /// The agents that do not support member records. Known only to the agent that has queried them.
+    #[serde(skip)]
+    pub older_agents: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -124,6 +127,12 @@ impl StoreStatus {
             quorum: view.is_some(),
             leader: leader.map(|leader| leader.name.clone()),
             members: members(facts, known),
+            older_agents: facts
+                .peers
+                .iter()
+                .filter(|(_, it)| !it.reads_records)
+                .map(|(name, _)| name.clone())
+                .collect(),
             ..Self::default()
         };
         if status.quorum {
@@ -258,6 +267,9 @@ fn moved_voters(facts: &Facts) -> Option<Error> {
 
 fn member_problem(member: &MemberStatus, facts: &Facts) -> Option<StoreProblem> {
     let name = &member.name;
+    if facts.records.state(name) == RecordedState::Drained && member.role.is_none() {
+        return None;
+    }
     let (id, text) = if !facts.listed.contains(name) {
         // This node's own list may be the outdated one.
         let mut others = facts.contacts().filter(|(other, _)| *other != name);

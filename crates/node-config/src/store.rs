@@ -6,7 +6,7 @@ use super::error::SettingsError;
 use super::paths;
 use super::restapi::RestApi;
 use super::section::Section;
-use pgherd_managed_store::{Access, Agent, DEFAULT_PORT, MemberOptions, Secret};
+use pgherd_managed_store::{Access, Agent, DEFAULT_PORT, MemberOptions, Secret, saved_records};
 use pgherd_state_file::names;
 use pgherd_tls::{ClientFiles, Issuer};
 use pgherd_types::{Error, HostPort, MemberName, Result, err};
@@ -87,7 +87,7 @@ pub fn read(
         };
         (agent, node.directory)
     });
-    let store = Store {
+    let mut store = Store {
         access: Access {
             members,
             secret,
@@ -99,6 +99,9 @@ pub fn read(
         binary: binary(&section)?,
         secure_restapi: section.flag("secure_restapi")?.unwrap_or(false),
     };
+    if let Some((_, directory)) = &store.access.own {
+        store.access.apply(&saved_records(directory));
+    }
     section.finish();
     Ok(store)
 }

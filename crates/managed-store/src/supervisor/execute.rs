@@ -53,9 +53,9 @@ impl Running {
             }
             Action::Remove(id) => {
                 self.remove(*id, round).await?;
-                // The planner removes only learners, and this node's former voter.
+
                 let member = round.facts.quorum().and_then(|view| view.member(*id));
-                if member.is_some_and(|member| !member.is_learner) {
+                if member.is_some_and(|it| !it.is_learner && round.facts.identity().is_none()) {
                     log::warn!(
                         "etcd's data directory of this node was lost; rejoining the store under a \
                          new member ID"
@@ -166,6 +166,15 @@ impl Running {
     }
 
     pub(super) async fn remove(&self, id: MemberId, round: &Round) -> Result<()> {
+        if let Some(successor) = round
+            .facts
+            .successor()
+            .filter(|_| round.facts.local().is_some_and(|it| it.id == id))
+        {
+            self.admin()?
+                .transfer_leadership(&self.state.options.local_url(), successor)
+                .await?;
+        }
         let url = round.quorum_url(Some(id))?;
         self.admin()?.change_member(url, "remove", id).await?;
         log::info!("removed member {id} from the store");

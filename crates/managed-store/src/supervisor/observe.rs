@@ -151,6 +151,8 @@ impl Running {
 
     async fn observe_node(&mut self) -> Round {
         let state = &mut self.state;
+        let records = state.keys.records();
+        state.options.access.apply(&records);
         let options = &state.options;
         let store = state.planner.store(state.saved.record);
         let token = store.map(|store| state.secret.cluster_token(store));
@@ -170,6 +172,7 @@ impl Running {
             known: state.saved.members.clone(),
             is_damaged: state.etcd.is_damaged(),
             retired: state.saved.retired,
+            records,
             ..Facts::default()
         };
         let (etcd, role) = (state.etcd.pid(), facts.role);

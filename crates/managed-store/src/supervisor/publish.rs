@@ -82,6 +82,7 @@ pub(super) fn report(options: &MemberOptions, role: Role, record: Record) -> Rep
         client_url: options.client_url(),
         peer_url: options.peer_url(),
         reached: Some(BTreeMap::new()),
+        reads_records: true,
         ..Report::default()
     }
 }
