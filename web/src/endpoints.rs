@@ -4,19 +4,24 @@ use crate::backup::{restore_document, restore_request};
 use crate::cluster_operation::{
     restart_document, restart_request, upgrade_document, upgrade_request,
 };
+use crate::member_change;
 use crate::openapi::parts::Body;
 use crate::response::Response;
 use pgherd_api::backup::RestoreStatus;
-use pgherd_api::cluster_operation::{RollingRestartStatus, UpgradeStatus};
-use pgherd_api::requests::{RestoreRequest, RollingRestartRequest, UpgradeRequest};
-use pgherd_types::{Cluster, OperationKind, OperationRequest};
+use pgherd_api::cluster_operation::{MemberChangeStatus, RollingRestartStatus, UpgradeStatus};
+use pgherd_api::requests::{
+    MemberChangeRequest, RestoreRequest, RollingRestartRequest, UpgradeRequest,
+};
+use pgherd_types::{Cluster, Machines, OperationKind, OperationRequest, Result};
 use serde_json::{Map, Value, json};
+
+type ParseRequest = fn(&Map<String, Value>, Machines) -> Result<OperationRequest, Response>;
 
 pub(crate) struct Endpoint {
     /// The name of the request in the log and in events.
     pub name: &'static str,
     pub needs_body: bool,
-    pub request: fn(&Map<String, Value>) -> Result<OperationRequest, Response>,
+    pub request: ParseRequest,
     /// Null unless the last operation is of this kind.
     pub document: fn(&Cluster) -> Value,
     /// The OpenAPI summary and schema of the request.
@@ -30,7 +35,7 @@ pub(crate) const fn of(kind: OperationKind) -> Endpoint {
         OperationKind::Restart => Endpoint {
             name: "rolling restart",
             needs_body: false,
-            request: restart_request,
+            request: |fields, _| restart_request(fields),
             document: |cluster| json!(restart_document(cluster)),
             post: ("Begin a rolling restart", Body::of::<RollingRestartRequest>),
             get: (
@@ -41,7 +46,7 @@ pub(crate) const fn of(kind: OperationKind) -> Endpoint {
         OperationKind::Upgrade => Endpoint {
             name: "upgrade",
             needs_body: true,
-            request: upgrade_request,
+            request: |fields, _| upgrade_request(fields),
             document: |cluster| json!(upgrade_document(cluster)),
             post: (
                 "Check, begin or end a major upgrade",
@@ -52,13 +57,27 @@ pub(crate) const fn of(kind: OperationKind) -> Endpoint {
         OperationKind::Restore => Endpoint {
             name: "restore",
             needs_body: true,
-            request: restore_request,
+            request: |fields, _| restore_request(fields),
             document: |cluster| json!(restore_document(cluster)),
             post: (
                 "Check, begin or end a point-in-time recovery of the cluster",
                 Body::of::<RestoreRequest>,
             ),
             get: ("The state of the restore", Body::of::<RestoreStatus>),
+        },
+        OperationKind::Member => Endpoint {
+            name: "member change",
+            needs_body: true,
+            request: member_change::request,
+            document: |cluster| json!(member_change::document(cluster)),
+            post: (
+                "Add, drain, undrain or remove a member",
+                Body::of::<MemberChangeRequest>,
+            ),
+            get: (
+                "The state of the member change",
+                Body::of::<MemberChangeStatus>,
+            ),
         },
     }
 }

@@ -24,6 +24,7 @@ pub mod headers;
 pub mod health;
 mod host_header;
 mod listener;
+mod member_change;
 pub mod metrics;
 pub mod openapi;
 pub mod operations;

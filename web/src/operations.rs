@@ -305,7 +305,8 @@ async fn execute(
                 true => body.needed()?,
                 false => body.or_empty()?,
             };
-            operate((endpoint.request)(&fields)?).await
+            let machines = store::status(requests).map(crate::member_change::machines);
+            operate((endpoint.request)(&fields, machines.unwrap_or_default())?).await
         }
         Operation::AbortRollingRestart => {
             operate(OperationRequest::End(OperationKind::Restart, Ending::Abort)).await

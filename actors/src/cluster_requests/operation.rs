@@ -5,8 +5,8 @@ use super::{Access, Now};
 use pgherd_api::cluster_operation::ClusterOperationAccepted;
 use pgherd_messages::cluster_requests::Reply;
 use pgherd_types::{
-    Cluster, ClusterOperation, DcsError, DcsWrite, Ending, OperationRequest, PeerResponse, Plan,
-    RestorePhase, Silence, UpgradePhase, err,
+    Cluster, ClusterOperation, DcsError, DcsWrite, Ending, MemberName, OperationRequest,
+    PeerResponse, Plan, RestorePhase, Result, Silence, UpgradePhase, err,
 };
 use serde_json::json;
 
@@ -14,11 +14,17 @@ use serde_json::json;
 const ATTEMPTS_MAX: usize = 5;
 
 /// On success, the reply is a JSON object with the ID of the operation.
-pub(super) async fn perform(access: &Access, request: OperationRequest) -> Result<Reply, Reply> {
+pub(super) async fn perform(
+    access: &Access,
+    mut request: OperationRequest,
+) -> Result<Reply, Reply> {
     for _ in 0..ATTEMPTS_MAX {
         let Now {
             cluster, settings, ..
         } = access.cluster().await?;
+        if let OperationRequest::Member { machines, .. } = &mut request {
+            machines.unreachable = unreachable_members(access, &cluster).await;
+        }
         let planned =
             pgherd_kernel::plan_operation(&cluster, &settings, &request, pgherd_clock::wall());
         let operation = planned.map_err(|cause| Reply::new(409, cause))?;
@@ -46,6 +52,16 @@ pub(super) async fn perform(access: &Access, request: OperationRequest) -> Resul
         409,
         err!("the operation keeps changing", hint = "try again"),
     ))
+}
+
+/// The key of a crashed member remains for `ttl`.
+async fn unreachable_members(access: &Access, cluster: &Cluster) -> Vec<MemberName> {
+    let members = Vec::from_iter(cluster.members.values());
+    let reports = probe(access, &members, "member change").await.into_iter();
+    reports
+        .filter(|it| matches!(it.response, PeerResponse::Silent(_)))
+        .map(|it| it.name)
+        .collect()
 }
 
 /// A revert stops the primary at once, and the key of a crashed member remains for `ttl`.

@@ -1,4 +1,4 @@
-//! The responses of `/upgrade` and `/rolling-restart`.
+//! The responses of the endpoints of cluster operations.
 
 use crate::schemas;
 use pgherd_types::{Error, MemberName, RestartPhase, Stage, UpgradePhase};
@@ -66,6 +66,17 @@ pub struct RollingRestartStatus {
     /// The number of completed steps.
     #[schema(value_type = u64)]
     pub completed: usize,
+    #[schema(value_type = Option<String>, required)]
+    pub error: Option<Error>,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, ToSchema)]
+pub struct MemberChangeStatus {
+    pub id: u64,
+    pub member: String,
+    pub action: &'static str,
+    /// `running`, `done` or `failed`.
+    pub phase: &'static str,
     #[schema(value_type = Option<String>, required)]
     pub error: Option<Error>,
 }

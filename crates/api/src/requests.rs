@@ -68,6 +68,18 @@ document! {
         action?: Option<UpgradeAction>,
     }
 
+    pub struct MemberChangeRequest {
+        member: String,
+        /// `add`, `drain`, `undrain` or `remove`.
+        action: String,
+        /// For `add`: `host:port` of the member's REST API.
+        address?: Option<String>,
+        /// For `add`: the member votes in the managed store.
+        voter?: bool,
+        /// Accept the loss of the last standby, or of the store's tolerance for a failure.
+        allow_degraded?: bool,
+    }
+
     pub struct BackupRequest {
         /// The default is `incremental`. `wal` only archives the current WAL, `expire` applies the
         /// retention, and `create_repository` replaces a lost repository.

@@ -7,6 +7,7 @@
 //! - `request` validates an operator's request, and returns the new value of the key.
 //! - `steps` connects each operation to the shared code.
 //! - `member_steps` are the steps on one member that the operations share.
+//! - `member_request` and `member_change` check and perform the change of a member's record.
 //! - `restore_request`, `restore_phases` and `restore_member` do the same for a restore as the
 //!   files of an upgrade. `restore_without_primary` selects the member that restores a damaged
 //!   cluster.
@@ -16,6 +17,8 @@
 //! - `upgrade_member` decides what this member does to its data directory, and `upgrade_tasks` what
 //!   it does beside a running server.
 
+mod member_change;
+mod member_request;
 mod member_steps;
 pub mod request;
 pub(crate) mod restore_member;
@@ -49,7 +52,11 @@ pub(crate) fn due(view: &View, now: Instant) -> Due {
     };
     let active = cluster.active_operation();
     let mut due = active.map_or_else(Due::default, |it| steps::of(it).due(view, cluster, it, now));
-    due.write.take_if(|_| !has_read_own_write(view));
+    due.write.take_if(|it| {
+        !["operation", it.key()]
+            .iter()
+            .all(|key| has_read_own_write(view, key))
+    });
     // An upgrade leaves work behind when it has ended.
     let of_upgrade = upgrade_tasks::due(view, cluster, now).map(OperationTask::Upgrade);
     due.tasks.splice(..0, of_upgrade);
@@ -73,13 +80,8 @@ pub(crate) fn removed(view: &View, now: Instant) -> Verdict {
 }
 
 /// Until then, a write would compare the previous revision.
-fn has_read_own_write(view: &View) -> bool {
-    match view
-        .requests
-        .writes
-        .get("operation")
-        .and_then(|it| it.response)
-    {
+fn has_read_own_write(view: &View, key: &str) -> bool {
+    match view.requests.writes.get(key).and_then(|it| it.response) {
         Some((written_at, true)) => view.cluster.when() >= Some(written_at),
         Some((_, false)) | None => true,
     }

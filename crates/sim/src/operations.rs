@@ -170,6 +170,10 @@ impl World {
         let (moment, errors) = match &operation.plan {
             Plan::Restart(it) if operation.is_active() => (Moment::Step(it.step), Vec::new()),
             Plan::Restart(it) => (Moment::End(it.phase), it.error.iter().cloned().collect()),
+            Plan::Member(it) => (
+                Moment::Member(it.phase()),
+                it.error.iter().cloned().collect(),
+            ),
             Plan::Upgrade(it) => (Moment::Phase(it.phase), it.errors.clone()),
             Plan::Restore(it) => (Moment::Restore(it.phase), it.errors.clone()),
         };

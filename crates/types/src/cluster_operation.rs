@@ -4,11 +4,12 @@
 use crate::restore::{Restore, RestoreTarget, RestoredTimeline};
 use crate::upgrade::Upgrade;
 use crate::{
-    Cluster, Error, Lsn, MemberName, RestoreFindings, RestoreQuery, Result, Revision, SystemId,
-    UpgradeTask,
+    Cluster, Error, Lsn, MemberAction, MemberChange, MemberName, RestoreFindings, RestoreQuery,
+    Result, Revision, SystemId, UpgradeTask,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 /// The `operation` key. It remains after the operation has ended, until the next one begins.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -42,6 +43,7 @@ pub enum Plan {
     Restart(RollingRestart),
     Upgrade(Upgrade),
     Restore(Restore),
+    Member(MemberChange),
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -49,10 +51,11 @@ pub enum OperationKind {
     Restart,
     Upgrade,
     Restore,
+    Member,
 }
 
 impl OperationKind {
-    pub const ALL: [Self; 3] = [Self::Restart, Self::Upgrade, Self::Restore];
+    pub const ALL: [Self; 4] = [Self::Restart, Self::Upgrade, Self::Restore, Self::Member];
 
     /// The path of the REST endpoint, without its slash.
     pub const fn path(self) -> &'static str {
@@ -60,6 +63,7 @@ impl OperationKind {
             Self::Restart => "rolling-restart",
             Self::Upgrade => "upgrade",
             Self::Restore => "restore",
+            Self::Member => "member-change",
         }
     }
 
@@ -69,6 +73,7 @@ impl OperationKind {
             Self::Restart => "rolling restart",
             Self::Upgrade => "major upgrade",
             Self::Restore => "restore",
+            Self::Member => "member change",
         }
     }
 }
@@ -100,6 +105,7 @@ impl ClusterOperation {
             Plan::Restart(restart) => restart,
             Plan::Upgrade(upgrade) => upgrade,
             Plan::Restore(restore) => restore,
+            Plan::Member(change) => change,
         }
     }
 
@@ -128,6 +134,13 @@ impl ClusterOperation {
             _ => None,
         }
     }
+    pub const fn member_change(&self) -> Option<&MemberChange> {
+        match &self.plan {
+            Plan::Member(change) => Some(change),
+            _ => None,
+        }
+    }
+
     /// The next value of the key. It can be written only while the key is still at this revision.
     #[must_use]
     pub fn continued(&self, plan: Plan) -> Self {
@@ -273,7 +286,27 @@ pub enum OperationRequest {
         keep: Keep,
         check_only: bool,
     },
+    Member {
+        member: MemberName,
+        action: MemberAction,
+        /// Accept that the cluster cannot fail over afterwards.
+        allow_degraded: bool,
+        machines: Machines,
+    },
     End(OperationKind, Ending),
+}
+
+/// What the DCS does not show about the machines. The agent that receives a request adds it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Machines {
+    /// The voters of the managed store, each with whether it is healthy.
+    pub voters: BTreeMap<MemberName, bool>,
+    /// The machines that are to become voters.
+    pub joining: Vec<MemberName>,
+    /// The agents of the managed store that do not support member records.
+    pub older_agents: Vec<MemberName>,
+    /// The members that have a key, but do not respond.
+    pub unreachable: Vec<MemberName>,
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]

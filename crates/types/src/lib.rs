@@ -27,6 +27,7 @@ pub mod local_commits;
 pub mod lsn;
 pub mod manual;
 pub mod member;
+pub mod member_change;
 pub mod member_record;
 pub mod network;
 pub mod node_status;
@@ -57,9 +58,9 @@ pub use backup::{BackupKind, BackupReport, LatestBackup};
 pub use callback::CallbackAction;
 pub use cluster::{Cluster, ConfigKey, Initialize, LeaderKey, LockEnd, StatusKey, StoreRecovery};
 pub use cluster_operation::{
-    ClusterOperation, Ending, Keep, Lineage, MemberProgress, OperationKind, OperationRequest,
-    OperationState, OperationTask, Plan, Planned, RestartPhase, RestartStep, RollingRestart, Stage,
-    TaskEnd,
+    ClusterOperation, Ending, Keep, Lineage, Machines, MemberProgress, OperationKind,
+    OperationRequest, OperationState, OperationTask, Plan, Planned, RestartPhase, RestartStep,
+    RollingRestart, Stage, TaskEnd,
 };
 pub use condition::{Condition, Severity};
 pub use counts::{Counts, Times};
@@ -80,6 +81,7 @@ pub use manual::{
     RestartRequest, Schedule, ScheduledRestart,
 };
 pub use member::{Member, MemberDoc, MemberName, Role};
+pub use member_change::{MemberAction, MemberChange};
 pub use member_record::{MemberRecord, MemberRecords, RecordedState};
 pub use network::SlowNetwork;
 pub use node_status::{NodeStatus, RefusedRequest};

@@ -1,11 +1,12 @@
 //! Validates an operator's request against the cluster, and plans the operation.
 
 use super::upgrade_state::lineage;
-use super::{restore_request, steps, upgrade_keep};
+use super::{member_request, restore_request, steps, upgrade_keep};
 use alloc::vec::Vec;
 use pgherd_types::{
-    Cluster, ClusterOperation, Keep, Member, OperationRequest, Plan, RestartPhase, RestartStep,
-    Result, RollingRestart, ServerPhase, Settings, Upgrade, UpgradePhase, WallTime, bail, err,
+    Cluster, ClusterOperation, Keep, Member, MemberChange, OperationRequest, Plan, RestartPhase,
+    RestartStep, Result, RollingRestart, ServerPhase, Settings, Upgrade, UpgradePhase, WallTime,
+    bail, err,
 };
 
 /// A standby cannot run with a lower value than its primary.
@@ -57,7 +58,10 @@ pub fn plan(
             keep,
             check_only,
         } => {
-            if active.is_none_or(|it| it.restore().is_none()) {
+            // Only a leader can end a member change.
+            let is_stuck =
+                |it: &ClusterOperation| it.member_change().is_some() && cluster.leader.is_none();
+            if active.is_none_or(|it| it.restore().is_none() && !is_stuck(it)) {
                 require_idle(cluster)?;
             }
             Plan::Restore(restore_request::begin(
@@ -65,6 +69,25 @@ pub fn plan(
                 settings,
                 (target, keep, *check_only),
             )?)
+        }
+        OperationRequest::Member {
+            member,
+            action,
+            allow_degraded,
+            machines,
+        } => {
+            let change = MemberChange {
+                member: member.clone(),
+                action: action.clone(),
+                has_ended: false,
+                error: None,
+            };
+            if let Some(same) = active.filter(|it| it.member_change() == Some(&change)) {
+                return Ok(same.clone());
+            }
+            leader_for_new(cluster)?;
+            member_request::check(cluster, settings, &change, machines, *allow_degraded)?;
+            Plan::Member(change)
         }
         OperationRequest::End(kind, ending) => {
             let Some(operation) = active.filter(|it| it.kind() == *kind) else {
@@ -105,6 +128,7 @@ fn require_idle(cluster: &Cluster) -> Result<()> {
         let hint = match active.upgrade().map(|it| it.phase) {
             Some(UpgradePhase::Unconfirmed) => "confirm or revert it",
             None if active.restore().is_some() => "run pgherd restore --finish or --revert",
+            None if active.member_change().is_some() => "wait for it",
             Some(_) | None => "wait for it, or abort it",
         };
         bail!(

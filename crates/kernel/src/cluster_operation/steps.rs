@@ -1,15 +1,16 @@
 //! The interface between the rules of one operation and the code that all operations share.
 
 use super::{
-    restore_member, restore_phases, restore_request, rolling_restart, upgrade_phases,
-    upgrade_request, upgrade_state,
+    member_change, restore_member, restore_phases, restore_request, rolling_restart,
+    upgrade_phases, upgrade_request, upgrade_state,
 };
 use crate::View;
 use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, ClusterOperation, DcsWrite, Ending, Instant, MemberProgress, OperationTask, Plan,
-    RestartPhase, Restore, RestorePhase, Result, RollingRestart, Upgrade, UpgradePhase,
+    Cluster, ClusterOperation, DcsWrite, Ending, Instant, MemberChange, MemberProgress,
+    OperationTask, Plan, RestartPhase, Restore, RestorePhase, Result, RollingRestart, Upgrade,
+    UpgradePhase, bail,
 };
 
 /// How often timeouts are checked while an operation is in progress.
@@ -30,7 +31,9 @@ pub(super) trait Steps {
     fn due(&self, view: &View, cluster: &Cluster, key: &ClusterOperation, now: Instant) -> Due;
 
     /// This member's acknowledgement.
-    fn progress(&self, view: &View, id: u64, now: Instant) -> Option<MemberProgress>;
+    fn progress(&self, _view: &View, _id: u64, _now: Instant) -> Option<MemberProgress> {
+        None
+    }
 
     /// The plan after an operator's request to end the operation, and whether it is a revert.
     fn end(&self, cluster: &Cluster, ending: Ending) -> Result<(Plan, bool)>;
@@ -41,6 +44,7 @@ pub(super) fn of(operation: &ClusterOperation) -> &dyn Steps {
         Plan::Restart(restart) => restart,
         Plan::Upgrade(upgrade) => upgrade,
         Plan::Restore(restore) => restore,
+        Plan::Member(change) => change,
     }
 }
 
@@ -110,5 +114,22 @@ impl Steps for Restore {
         let ended = restore_request::end(cluster, self, ending)?;
         let is_revert = ended.phase == RestorePhase::Reverting;
         Ok((Plan::Restore(restore_phases::settled(ended)), is_revert))
+    }
+}
+
+impl Steps for MemberChange {
+    fn due(&self, view: &View, cluster: &Cluster, key: &ClusterOperation, now: Instant) -> Due {
+        Due {
+            write: member_change::advance(view, cluster, key, self, now),
+            next: Some(now + CHECK_INTERVAL),
+            ..Due::default()
+        }
+    }
+
+    fn end(&self, _: &Cluster, _: Ending) -> Result<(Plan, bool)> {
+        bail!(
+            "a member change cannot be aborted",
+            hint = "wait for it, and run pgherd member undrain"
+        )
     }
 }

@@ -39,6 +39,8 @@ pub enum Moment {
     End(RestartPhase),
     Phase(UpgradePhase),
     Restore(RestorePhase),
+    /// The phase of a member change.
+    Member(&'static str),
     Work(Work),
     /// The commit or the revert is in flight.
     SystemChangeSent,
@@ -315,6 +317,7 @@ pub(super) fn triggers(rng: &mut Rng, moments: &[Moment], ttl_ms: u64) -> Vec<Tr
     for _ in 0..rng.pick(&[1, 1, 2, 3]) {
         let moment = moments[position];
         let delay_max_ms = match moment {
+            Moment::Member(_) => 2000,
             Moment::SystemChangeSent => rng.pick(&[0, 4]),
             Moment::Work(work) => work.duration_max_ms() / 2,
             Moment::Step(_) | Moment::End(_) | Moment::Phase(_) | Moment::Restore(_) => {

@@ -1,0 +1,92 @@
+//! The leader drains, removes or readmits a member. Each step follows from the keys alone.
+//!
+//! A member is drained only after it has switched over, and removed only after it has left the `sync`
+//! key. Until then, an election may need its WAL.
+
+use super::member_steps::request_switchover;
+use crate::View;
+use alloc::boxed::Box;
+use core::time::Duration;
+use pgherd_types::{
+    Cluster, ClusterOperation, DcsWrite, Instant, MemberAction, MemberChange, MemberName,
+    MemberRecord, Plan, RecordedState, err,
+};
+
+/// Includes a switchover, and the expiry of a failed member's key.
+const TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The leader's next write.
+pub(super) fn advance(
+    view: &View,
+    cluster: &Cluster,
+    key: &ClusterOperation,
+    change: &MemberChange,
+    now: Instant,
+) -> Option<DcsWrite> {
+    view.serving().filter(|_| view.leads(now))?;
+    let end = |error| {
+        let ended = MemberChange {
+            has_ended: true,
+            error,
+            ..change.clone()
+        };
+        Some(DcsWrite::Operation(Box::new(
+            key.continued(Plan::Member(ended)),
+        )))
+    };
+    let (name, drains) = (&change.member, change.action.drains());
+    if drains && view.settings.pause {
+        return end(Some(err!(
+            "maintenance mode was turned on",
+            hint = "run pgherd resume, and repeat the command"
+        )));
+    }
+    if now.since(view.cluster_operation.since()) > TIMEOUT {
+        return end(Some(err!(
+            "{name} has not applied the change within {} s",
+            TIMEOUT.as_secs(),
+            hint = "see its log, and repeat the command"
+        )));
+    }
+    if drains && *name == view.me.name {
+        return request_switchover(view, cluster, now).unwrap_or_else(|cause| end(Some(cause)));
+    }
+    let is_settled = is_settled(view, cluster, name);
+    let mut records = cluster.records.clone();
+    update(
+        records.by_name.entry(name.clone()).or_default(),
+        &change.action,
+        is_settled,
+    );
+    match records == cluster.records {
+        true if is_settled => end(None),
+        true => None,
+        false => Some(DcsWrite::Records(records)),
+    }
+}
+
+/// Whether the member's tags and the `sync` key agree with its record.
+fn is_settled(view: &View, cluster: &Cluster, name: &MemberName) -> bool {
+    let is_drained = !cluster.records.is_active(name.as_str());
+    let key = cluster.sync.active_in(view.settings.sync_mode());
+    let is_synchronous = key.is_some_and(|it| it.has_member(&name.into()));
+    let agent = cluster.doc_of(name).filter(|it| !it.shutting_down);
+    agent.is_none_or(|it| it.tags.is_drained() == is_drained) && !(is_drained && is_synchronous)
+}
+
+fn update(record: &mut MemberRecord, action: &MemberAction, is_settled: bool) {
+    use RecordedState::{Active, Drained, Removed};
+    record.state = match (action, record.state) {
+        (MemberAction::Undrain, _) | (MemberAction::Add { .. }, Removed) => Active,
+        (MemberAction::Drain | MemberAction::Remove, Active) => Drained,
+        (MemberAction::Remove, Drained) if is_settled => Removed,
+        (_, state) => state,
+    };
+    if record.state == Removed {
+        record.voter = Some(false);
+    }
+    if let MemberAction::Add { address, voter } = action {
+        record.address = Some(address.clone());
+        record.voter = voter.then_some(true).or(record.voter);
+    }
+}

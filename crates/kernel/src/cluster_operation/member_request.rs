@@ -1,0 +1,157 @@
+//! Checks that the cluster can do without a member, or can accept another one.
+
+use pgherd_types::{
+    Cluster, Machines, Member, MemberAction, MemberChange, MemberName, MemberRecords, Result,
+    Settings, bail,
+};
+
+/// Keeps the key far below the size limit of every DCS.
+const RECORDS_MAX: usize = 256;
+/// As for `store.members`.
+const VOTERS_MAX: usize = 7;
+
+/// An older agent would ignore the operation and its result.
+pub(super) fn require_support(cluster: &Cluster, machines: &Machines) -> Result<()> {
+    let members = cluster.members.values().filter(|it| !it.doc.reads_records);
+    match members
+        .map(|it| &it.name)
+        .chain(&machines.older_agents)
+        .next()
+    {
+        Some(name) => bail!(
+            "{name} runs an older pgherd",
+            hint = "upgrade its agent first"
+        ),
+        None => Ok(()),
+    }
+}
+
+pub(super) fn check(
+    cluster: &Cluster,
+    settings: &Settings,
+    change: &MemberChange,
+    machines: &Machines,
+    allow_degraded: bool,
+) -> Result<()> {
+    require_support(cluster, machines)?;
+    let (name, records) = (&change.member, &cluster.records);
+    if records.by_name.len() >= RECORDS_MAX && !records.by_name.contains_key(name) {
+        bail!(
+            "the cluster already has {RECORDS_MAX} member records",
+            hint = "reuse the name of a removed member"
+        );
+    }
+    match change.action {
+        MemberAction::Add { voter: true, .. } => return check_new_voter(name, machines),
+        MemberAction::Add { .. } => return Ok(()),
+        MemberAction::Drain if records.is_removed(name.as_str()) => bail!(
+            "{name} has been removed",
+            hint = "readmit it with pgherd member undrain"
+        ),
+        _ if !is_known(cluster, machines, name) && !allow_degraded => bail!(
+            "the cluster has no member {name}",
+            hint = "see pgherd list; for a member that has been down for a long time, add --allow-degraded"
+        ),
+        MemberAction::Undrain => return Ok(()),
+        MemberAction::Drain | MemberAction::Remove => {}
+    }
+    if settings.pause {
+        bail!("maintenance mode is on", hint = "run pgherd resume first");
+    }
+    match cost_to_replication(cluster, name, machines)?
+        .or(cost_to_store(records, change, machines)?)
+    {
+        Some(cost) if !allow_degraded => bail!(
+            "without {name}, {cost}",
+            hint = "add or repair another member first, or accept that with --allow-degraded"
+        ),
+        _ => Ok(()),
+    }
+}
+
+fn is_known(cluster: &Cluster, machines: &Machines, name: &MemberName) -> bool {
+    cluster.members.contains_key(name)
+        || cluster.records.by_name.contains_key(name)
+        || cluster.status.retain_slots.contains(&name.slot_name())
+        || machines.voters.contains_key(name)
+        || machines.joining.contains(name)
+}
+
+fn check_new_voter(name: &MemberName, machines: &Machines) -> Result<()> {
+    if machines.voters.is_empty() {
+        bail!(
+            "the cluster has no managed store",
+            hint = "add the member without a vote"
+        );
+    }
+    if machines
+        .voters
+        .keys()
+        .chain(&machines.joining)
+        .filter(|it| *it != name)
+        .count()
+        >= VOTERS_MAX
+    {
+        bail!(
+            "the store already has {VOTERS_MAX} voters",
+            hint = "remove one first, or add the member without a vote"
+        );
+    }
+    Ok(())
+}
+
+/// An error is a cost that an operator cannot accept.
+fn cost_to_replication(
+    cluster: &Cluster,
+    name: &MemberName,
+    machines: &Machines,
+) -> Result<Option<&'static str>> {
+    let is_candidate = |it: &&Member| {
+        let is_standby =
+            it.doc.is_operational() && it.doc.is_streaming() && it.doc.tags.allows_promotion();
+        !machines.unreachable.contains(&it.name) && (is_standby || cluster.is_led_by(&it.name))
+    };
+    if cluster.members.get(name).filter(is_candidate).is_none() {
+        return Ok(None);
+    }
+    match cluster.other_members(name).filter(is_candidate).count() {
+        0 => bail!(
+            "no other member could take over from {name}",
+            hint = "add or repair a standby first"
+        ),
+        1 => Ok(Some("the cluster has no standby that can take over")),
+        _ => Ok(None),
+    }
+}
+
+/// A drained voter may be stopped at any time, so the quorum must not depend on it.
+fn cost_to_store(
+    records: &MemberRecords,
+    change: &MemberChange,
+    machines: &Machines,
+) -> Result<Option<&'static str>> {
+    let name = &change.member;
+    if machines.voters.get(name) != Some(&true) || records.is_removed(name.as_str()) {
+        return Ok(None);
+    }
+    let others = machines
+        .voters
+        .iter()
+        .filter(|(it, _)| *it != name && !records.is_removed(it.as_str()));
+    let healthy = others.clone().filter(|(_, is_healthy)| **is_healthy);
+    let dependable = healthy
+        .clone()
+        .filter(|(it, _)| records.is_active(it.as_str()))
+        .count();
+    if change.action == MemberAction::Drain {
+        return Ok((dependable <= others.count().div_ceil(2)).then_some("the store has no quorum"));
+    }
+    let majority = others.count() / 2 + 1;
+    if healthy.count() < majority {
+        bail!(
+            "the store would lose its quorum without {name}",
+            hint = "add or repair another voter first"
+        );
+    }
+    Ok((dependable <= majority).then_some("the store survives no failure"))
+}

@@ -1,0 +1,84 @@
+//! `/member-change`: adds, drains, undrains or removes a member.
+
+use crate::cluster_operation::{flag, reject_unknown};
+use crate::operations::body::bad;
+use crate::response::Response;
+use pgherd_api::cluster_operation::MemberChangeStatus;
+use pgherd_messages::store_manager::{MemberState, StoreStatus};
+use pgherd_types::{Cluster, Machines, MemberAction, MemberName, OperationRequest, Result};
+use serde_json::{Map, Value};
+
+const TEXT_BYTES_MAX: usize = 255;
+
+/// `None` unless the last operation is a member change.
+pub(crate) fn document(cluster: &Cluster) -> Option<MemberChangeStatus> {
+    let operation = cluster.operation.as_ref()?;
+    let change = operation.member_change()?;
+    Some(MemberChangeStatus {
+        id: operation.id,
+        member: change.member.to_string(),
+        action: change.action.as_str(),
+        phase: change.phase(),
+        error: change.error.clone(),
+    })
+}
+
+pub(crate) fn request(
+    fields: &Map<String, Value>,
+    machines: Machines,
+) -> Result<OperationRequest, Response> {
+    reject_unknown(
+        fields,
+        &["member", "action", "address", "voter", "allow_degraded"],
+    )?;
+    let text = |name: &str| {
+        let is_valid =
+            |it: &&str| (1..=TEXT_BYTES_MAX).contains(&it.len()) && !it.contains(char::is_control);
+        let text = fields.get(name).and_then(Value::as_str).filter(is_valid);
+        text.ok_or_else(|| {
+            bad(format!(
+                "{name} must be a string of 1 to {TEXT_BYTES_MAX} bytes"
+            ))
+        })
+    };
+    let action = match text("action")? {
+        "add" if is_address(text("address")?) => MemberAction::Add {
+            address: text("address")?.to_owned(),
+            voter: flag(fields, "voter")?,
+        },
+        "add" => return Err(bad("address must be HOST:PORT")),
+        "drain" => MemberAction::Drain,
+        "undrain" => MemberAction::Undrain,
+        "remove" => MemberAction::Remove,
+        _ => return Err(bad("action must be add, drain, undrain or remove")),
+    };
+    Ok(OperationRequest::Member {
+        member: text("member")?.into(),
+        action,
+        allow_degraded: flag(fields, "allow_degraded")?,
+        machines,
+    })
+}
+
+fn is_address(text: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
+    text.split_once(':').is_some_and(|(host, port)| {
+        !host.is_empty() && host.chars().all(is_allowed) && port.parse::<u16>().is_ok()
+    })
+}
+
+pub(crate) fn machines(store: StoreStatus) -> Machines {
+    let (voters, joining): (Vec<_>, Vec<_>) = store
+        .members
+        .into_iter()
+        .partition(|it| it.state == MemberState::Voter);
+    Machines {
+        voters: voters
+            .into_iter()
+            .map(|it| (MemberName(it.name), it.healthy && it.role.is_some()))
+            .collect(),
+        joining: joining.into_iter().map(|it| MemberName(it.name)).collect(),
+        older_agents: store.older_agents.into_iter().map(MemberName).collect(),
+        unreachable: Vec::new(),
+    }
+}
