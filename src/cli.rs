@@ -27,6 +27,7 @@ pub mod init;
 pub mod installed_postgres;
 mod leader_change;
 pub mod list;
+pub mod member;
 pub mod members;
 pub mod packaging;
 pub mod pager;

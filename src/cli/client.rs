@@ -79,6 +79,9 @@ pub enum ClientCommand {
     Events(ClusterArguments<events::EventsArguments>),
     /// Explain a member's current decision and which members are eligible for promotion.
     Explain(ClusterArguments<explain::ExplainArguments>),
+    /// Drain a member for maintenance, or remove it from the cluster.
+    #[command(subcommand)]
+    Member(super::member::MemberCommand),
     /// Operate the etcd cluster that pgherd manages itself.
     #[command(subcommand)]
     Store(StoreCommand),
@@ -114,6 +117,7 @@ impl ClientCommand {
             Self::Dsn(arguments) => &arguments.connection,
             Self::Events(arguments) => &arguments.connection,
             Self::Explain(arguments) => &arguments.connection,
+            Self::Member(command) => command.connection(),
             Self::Store(command) => return command.connection(),
             Self::Tls(TlsCommand::Ca(connection)) => connection,
             Self::Tls(TlsCommand::NewKey) => return Connection::default(),
@@ -152,6 +156,7 @@ impl ClientCommand {
             Self::Dsn(arguments) => dsn::dsn(session, &arguments.own).await,
             Self::Events(arguments) => events::events(session, &arguments.own).await,
             Self::Explain(arguments) => explain::explain(session, &arguments.own).await,
+            Self::Member(command) => command.run(session).await,
             Self::Store(command) => command.run(session).await,
             Self::Tls(TlsCommand::Ca(_)) => tls::print_ca(session).await,
             Self::Tls(TlsCommand::NewKey) => tls::print_new_key(session.console),

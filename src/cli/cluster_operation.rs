@@ -6,7 +6,7 @@ use awc::http::Method;
 use pgherd_api::cluster_operation::ClusterOperationAccepted;
 use pgherd_api_client::{Request, printable};
 use pgherd_clock::boottime;
-use pgherd_types::{Cluster, ClusterOperation, OperationKind, bail, err};
+use pgherd_types::{Cluster, ClusterOperation, OperationKind, Result, bail, err};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -98,6 +98,28 @@ pub async fn watch<T>(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Reports each new description of the operation, and returns the operation once it has ended.
+pub async fn follow(
+    session: &Session<'_>,
+    scope: &str,
+    id: u64,
+    progress: impl Fn(&str) -> Result<(), Stop>,
+) -> Result<ClusterOperation, Stop> {
+    let mut last = String::new();
+    watch(session, scope, id, |cluster, operation| {
+        if let Some(line) = operation
+            .planned()
+            .describe(cluster)
+            .filter(|it| *it != last)
+        {
+            progress(&printable(&line))?;
+            last = line;
+        }
+        Ok((!operation.is_active()).then(|| operation.clone()))
+    })
+    .await
 }
 
 /// The ID of the last operation, which must be of this kind. `command` begins one.

@@ -26,7 +26,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Maintenance",
         &[
-            "restart", "reinit", "pause", "resume", "flush", "upgrade", "store", "remove",
+            "member", "restart", "reinit", "pause", "resume", "flush", "upgrade", "store", "remove",
         ],
     ),
     ("Backup and recovery", &["backup", "restore"]),

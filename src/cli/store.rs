@@ -16,6 +16,7 @@ use pgherd_types::{Result, ResultExt, bail};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Subcommand)]
 pub enum StoreCommand {
@@ -77,6 +78,28 @@ pub async fn query_status(session: &Session<'_>) -> Result<(String, StoreStatus)
     let survey = Store::open(session)?.survey().await?;
     let (agent, response) = survey.best();
     Ok((agent.name.clone(), response.status.clone()))
+}
+
+/// Waits until no responding agent counts this machine as a member of the store.
+pub async fn await_removal(session: &Session<'_>, name: &str) -> Result<(), Stop> {
+    let store = Store::open(session)?;
+    let is_gone = |it: &Response| it.status.members.iter().all(|member| member.name != name);
+    for (agent, _) in store
+        .survey()
+        .await?
+        .responding
+        .iter()
+        .filter(|(agent, it)| agent.name != name && it.status.quorum)
+    {
+        let waited = store.wait_for(agent, REMOVAL_TIMEOUT, is_gone).await;
+        waited.with_context(|| {
+            format!(
+                "{name} is removed, but {} still counts its vote",
+                agent.name
+            )
+        })?;
+    }
+    Ok(())
 }
 
 struct Store<'a> {
