@@ -57,7 +57,6 @@ pub mod tls;
 pub mod upgrade;
 pub mod version;
 pub mod witness;
-pub mod yaml_text;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};

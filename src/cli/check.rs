@@ -2,12 +2,12 @@
 
 use super::colour::{Colour, Palette};
 use super::run::is_for_witness;
-use super::{fail, node_file, variables, yaml_text};
+use super::{fail, node_file, variables};
 use clap::{Args, ValueEnum};
 use pgherd_agent::logging::collected;
 use pgherd_agent::wire;
 use pgherd_dcs::is_loopback;
-use pgherd_node_config::{NodeSettings, Source};
+use pgherd_node_config::{NodeSettings, Source, yaml_text};
 use pgherd_postgres::{ParameterReport, validate_changed_parameters, validate_local_parameters};
 use pgherd_types::{Error, HostPort, Result, err};
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Edits to the dynamic configuration: assignments such as `ttl=20`, merging, and diffs. No I/O.
 
 use super::colour::{Colour, Palette};
-use super::yaml_text;
+use pgherd_node_config::yaml_text;
 use pgherd_types::{Result, bail};
 use serde_json::{Map, Value};
 use similar::{ChangeTag, TextDiff};

@@ -4,11 +4,12 @@
 use super::config_change::{Setting, difference, merge};
 use super::console::{Outcome, Stop, Verdict};
 use super::session::{Session, deadline};
-use super::{editor, pager, yaml_text};
+use super::{editor, pager};
 use clap::Args;
 use pgherd_agent::wire;
 use pgherd_dynamic_config::{new_errors, new_warnings, null_slot_warnings};
 use pgherd_node_config::encoding::read_text;
+use pgherd_node_config::yaml_text;
 use pgherd_postgres::validate_changed_parameters;
 use pgherd_types::{Cluster, DcsError, DcsWrite, Error, ResultExt, bail, err};
 use serde_json::{Map, Value};

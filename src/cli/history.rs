@@ -2,10 +2,11 @@
 
 use super::console::{Outcome, Verdict};
 use super::list::Format;
+use super::python_json;
 use super::session::Session;
 use super::table::{Align, Column, Table, plain};
-use super::{python_json, yaml_text};
 use clap::Args;
+use pgherd_node_config::yaml_text;
 use pgherd_types::{FailoverSummary, HistoryRow};
 use serde_json::{Map, Value, json};
 

@@ -18,10 +18,11 @@ mod token;
 mod tuning;
 
 use super::config_change::merge;
-use super::{fail, variables, yaml_text};
+use super::{fail, variables};
 use clap::Args;
 use pgherd_dcs::is_loopback;
 use pgherd_node_config::address::is_wildcard;
+use pgherd_node_config::yaml_text;
 use pgherd_postgres::os_user;
 use pgherd_sql_client::client::{ClientConnection, ClientLogin};
 use pgherd_types::{Error, HostPort, Result, bail, err};

@@ -1,13 +1,14 @@
 //! Prints the members of a cluster: as a table, tab-separated lines, JSON or YAML.
 
 use super::colour::Colour;
+use super::python_json;
 use super::session::{paused, settings_of, sync_mode};
 use super::table::{Align, Column, Table, plain};
-use super::{python_json, yaml_text};
 use pgherd_api::assessment::conditions;
 use pgherd_api::assessment::members::{Behind, MemberView, Position, members};
 use pgherd_api::assessment::synchronous::{awaited, could_lead};
 use pgherd_messages::operation_progress::{describe, upgrade_errors};
+use pgherd_node_config::yaml_text;
 use pgherd_types::{Cluster, Initialize, Member, MemberDoc, MemberName, Schedule, WallTime, err};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,8 +2,8 @@
 
 use super::console::{Outcome, Verdict};
 use super::session::Session;
-use super::yaml_text;
 use clap::Args;
+use pgherd_node_config::yaml_text;
 use pgherd_types::{ResultExt, err};
 
 #[derive(Args)]

@@ -43,6 +43,7 @@ pub mod virtual_ip;
 pub mod watchdog;
 mod witness;
 pub mod yaml;
+pub mod yaml_text;
 pub mod zookeeper;
 
 pub use dcs::{Dcs, OtherDcs};

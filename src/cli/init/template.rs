@@ -3,7 +3,7 @@
 use super::machine::Machine;
 use super::plan::Plan;
 use super::tuning::Tuning;
-use crate::cli::yaml_text::{block, flow};
+use pgherd_node_config::yaml_text::{block, flow};
 use pgherd_tls::PostgresCa;
 use pgherd_types::Result;
 use serde_json::{Value, json};

@@ -2,7 +2,7 @@
 //! YAML 1.1 would read a different type. The `yaml-rust2` emitter follows YAML 1.2 and does not
 //! quote strings such as `12:30`, `0755` or `on`.
 
-use pgherd_node_config::{invisible, scalar, yaml};
+use crate::{invisible, scalar, yaml};
 use pgherd_types::{Result, err};
 use serde_json::{Map, Value};
 
