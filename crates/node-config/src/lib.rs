@@ -20,6 +20,7 @@ pub mod etcd3;
 pub mod events;
 pub mod exposure;
 pub mod files;
+pub mod generated;
 pub mod identity;
 pub mod invisible;
 pub mod kubernetes;
