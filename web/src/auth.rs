@@ -35,21 +35,30 @@ pub struct AccessOptions {
     pub private_config: bool,
 }
 
-/// User name and password, as the header that a client must send.
+/// User name and password, as the headers of which a client must send one.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 #[debug("***")]
-pub struct BasicLogin(String);
+pub struct BasicLogin(Vec<String>);
 
 impl BasicLogin {
     pub fn new(username: &str, password: &str) -> Self {
-        Self(format!(
-            "Basic {}",
-            BASE64_STANDARD.encode(format!("{username}:{password}"))
-        ))
+        Self::any_of(username, [password])
+    }
+
+    pub fn any_of<'a>(username: &str, passwords: impl IntoIterator<Item = &'a str>) -> Self {
+        let header = |password| {
+            format!(
+                "Basic {}",
+                BASE64_STANDARD.encode(format!("{username}:{password}"))
+            )
+        };
+        Self(passwords.into_iter().map(header).collect())
     }
     /// Compares in constant time to prevent timing attacks.
     fn is(&self, header: &[u8]) -> bool {
-        self.0.as_bytes().ct_eq(header).to_bool()
+        self.0
+            .iter()
+            .any(|it| it.as_bytes().ct_eq(header).to_bool())
     }
 }
 

@@ -134,10 +134,14 @@ impl MemberOptions {
     /// error in the secret must not cut a running primary off from the store.
     pub fn reloaded(&self, new: &Self, members: usize) -> Result<Self> {
         new.check_size(members)?;
-        if members > 1 && new.access.secret != self.access.secret {
+        let is_accepted = match (&self.access.secret, &new.access.secret) {
+            (Some(old), Some(new)) => old.accepts(new),
+            (old, new) => old == new,
+        };
+        if members > 1 && !is_accepted {
             bail!(
                 "store.secret cannot be changed by a reload while the store has several members",
-                hint = "restart pgherd on all nodes in maintenance mode"
+                hint = "use pgherd rotate, or restart pgherd on all nodes in maintenance mode"
             );
         }
         let https = match (&self.access.https, &new.access.https) {

@@ -17,7 +17,11 @@ const DISTINCT_MIN: usize = 8;
 /// `Debug` redacts it.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 #[debug("***")]
-pub struct Secret(String);
+pub struct Secret {
+    text: String,
+    /// Also accepted from other nodes, while the secret is being changed.
+    others: Vec<Secret>,
+}
 
 impl Secret {
     /// Surrounding white space is ignored. The error does not contain the text.
@@ -29,37 +33,57 @@ impl Secret {
                 hint = "generate one with pgherd store secret"
             );
         }
-        Ok(Self(text.to_owned()))
+        Ok(Self {
+            text: text.to_owned(),
+            others: Vec::new(),
+        })
     }
 
     /// 192 random bits. The leading letter keeps YAML from reading the digits as a number.
     pub fn generate() -> Self {
-        Self(format!(
-            "s{:016x}{:016x}{:016x}",
-            random(),
-            random(),
-            random()
-        ))
+        Self {
+            text: format!("s{:016x}{:016x}{:016x}", random(), random(), random()),
+            others: Vec::new(),
+        }
+    }
+
+    #[must_use]
+    pub fn also_accepting(self, others: Vec<Self>) -> Self {
+        Self { others, ..self }
+    }
+
+    /// Whether a node with this secret accepts the messages of a node with the other.
+    pub(crate) fn accepts(&self, other: &Self) -> bool {
+        self.all().any(|it| it.text == other.text)
+    }
+
+    /// etcd must be restarted otherwise.
+    pub fn accepts_the_same_as(&self, other: &Self) -> bool {
+        self.all().all(|it| other.accepts(it)) && other.all().all(|it| self.accepts(it))
     }
 
     pub fn expose(&self) -> &str {
-        &self.0
+        &self.text
     }
 
     /// The CA for the REST APIs of a cluster.
     pub fn restapi_issuer(&self) -> Issuer {
-        Issuer::new(self.derive("restapi"))
+        self.issuer("restapi")
     }
 
     /// Each store has its own CA, so neither a client nor a member can reach an abandoned store.
     pub(crate) fn store_issuer(&self, store: StoreId) -> Issuer {
-        Issuer::new(self.derive(&format!("store {} {store}", store.generation)))
+        self.issuer(&format!("store {} {store}", store.generation))
     }
 
-    /// Differs for each store and secret, and reveals neither.
+    /// Differs for each store and set of accepted secrets, and reveals neither.
     pub(crate) fn cluster_token(&self, store: StoreId) -> String {
-        let bytes = self.derive(&format!("token {} {store}", store.generation));
-        bytes[..8].iter().map(|it| format!("{it:02x}")).collect()
+        let purpose = format!("token {} {store}", store.generation);
+        let keys: BTreeSet<_> = self.all().map(|it| it.derive(&purpose)).collect();
+        keys.iter()
+            .flat_map(|it| &it[..8])
+            .map(|it| format!("{it:02x}"))
+            .collect()
     }
 
     pub(crate) fn sign(&self, purpose: &str, message: &str) -> String {
@@ -67,9 +91,20 @@ impl Secret {
     }
 
     pub(crate) fn verify(&self, purpose: &str, message: &str, signature: &str) -> bool {
-        let matches =
-            |tag: Vec<u8>| hmac::verify(&self.key(purpose), message.as_bytes(), &tag).is_ok();
+        let matches = |tag: Vec<u8>| {
+            self.all()
+                .any(|it| hmac::verify(&it.key(purpose), message.as_bytes(), &tag).is_ok())
+        };
         BASE64.decode(signature).is_ok_and(matches)
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Self> {
+        [self].into_iter().chain(&self.others)
+    }
+
+    fn issuer(&self, purpose: &str) -> Issuer {
+        Issuer::new(self.derive(purpose))
+            .also_trusting(self.others.iter().map(|it| it.derive(purpose)).collect())
     }
 
     fn key(&self, purpose: &str) -> Key {
@@ -78,7 +113,7 @@ impl Secret {
 
     /// The labels are part of the protocol between agents of different releases.
     fn derive(&self, purpose: &str) -> [u8; 32] {
-        let key = Key::new(HMAC_SHA256, self.0.as_bytes());
+        let key = Key::new(HMAC_SHA256, self.text.as_bytes());
         let tag = hmac::sign(&key, format!("pgherd {purpose}").as_bytes());
         let mut bytes = [0; 32];
         bytes.copy_from_slice(tag.as_ref());

@@ -23,6 +23,8 @@ pub struct DatabaseCredentials {
     pub username: String,
     /// `None` if PostgreSQL does not need a password.
     pub password: Option<Secret>,
+    /// Tried if PostgreSQL rejects the password.
+    pub other_passwords: Vec<Secret>,
     /// Other connection parameters, such as `sslmode`.
     pub extra: Vec<(&'static str, String)>,
 }
@@ -125,6 +127,7 @@ pub fn read(section: Section) -> Result<Postgresql, SettingsError> {
         username: pgherd_postgres::os_user(),
         password: None,
         extra: Vec::new(),
+        other_passwords: Vec::new(),
     });
     let create_replica_methods = match section.texts("create_replica_methods")? {
         None => section.texts("create_replica_method")?,
@@ -319,6 +322,7 @@ fn login(logins: &Section, role: &str) -> Result<Option<DatabaseCredentials>, Se
         _ => login.required_text("username")?,
     };
     let password = login.text("password")?.map(Secret::new);
+    let other_passwords = crate::restapi::other_passwords(&login)?;
     let mut extra = Vec::new();
     for keyword in CONNECTION_KEYWORDS {
         extra.extend(login.text(keyword)?.map(|value| (*keyword, value)));
@@ -327,6 +331,7 @@ fn login(logins: &Section, role: &str) -> Result<Option<DatabaseCredentials>, Se
     Ok(Some(DatabaseCredentials {
         username,
         password,
+        other_passwords,
         extra,
     }))
 }

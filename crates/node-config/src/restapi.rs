@@ -7,7 +7,7 @@ use super::section::Section;
 use super::tls;
 use pgherd_api::headers::{AllHeaders, ExtraHeaders, ServerTokens};
 use pgherd_tls::{Issuer, ServerFiles, ServerIdentity};
-use pgherd_types::{HostPort, err};
+use pgherd_types::{HostPort, Result, err};
 use std::time::Duration;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -29,6 +29,8 @@ pub struct RestApi {
     pub authentication: Option<BasicCredentials>,
     /// Networks, addresses and host names that may send such requests. Empty means all.
     pub allowlist: Vec<String>,
+    /// Also accepted, while the password is being changed.
+    pub other_passwords: Vec<Secret>,
     /// All members of the cluster may send such requests.
     pub allowlist_include_members: bool,
     /// Extra headers added to every response.
@@ -64,6 +66,7 @@ pub fn read(section: Section, issuer: Option<Issuer>) -> Result<RestApi, Setting
     let listen = host_port(&listen, None).map_err(|message| section.error("listen", message))?;
     let connect_address = connect_address(&section, &listen, None)?;
     let authentication = authentication(&section)?;
+    let other_passwords = other_passwords(&section)?;
     let allowlist = section.texts("allowlist")?.unwrap_or_default();
     let allowlist_include_members = section.flag("allowlist_include_members")?.unwrap_or(false);
     let headers = headers(&section)?;
@@ -85,6 +88,7 @@ pub fn read(section: Section, issuer: Option<Issuer>) -> Result<RestApi, Setting
         connect_address,
         authentication,
         allowlist,
+        other_passwords,
         allowlist_include_members,
         headers,
         tls,
@@ -199,4 +203,13 @@ pub fn authentication(section: &Section) -> Result<Option<BasicCredentials>, Set
     };
     login.finish();
     Ok(credentials)
+}
+
+pub(crate) fn other_passwords(section: &Section) -> Result<Vec<Secret>, SettingsError> {
+    Ok(section
+        .texts("other_passwords")?
+        .into_iter()
+        .flatten()
+        .map(Secret::new)
+        .collect())
 }

@@ -256,9 +256,14 @@ fn check_node(section: &Section, node: &Node, members: &[Agent]) -> Result<(), S
 
 fn secret(section: &Section) -> Result<Option<Secret>, SettingsError> {
     let invalid = |message: Error| section.error("secret", message);
+    let others = section.texts("other_secrets")?.unwrap_or_default();
+    let others: Result<_> = others.iter().map(|it| Secret::new(it)).collect();
+    let others = others.map_err(|message| section.error("other_secrets", message))?;
     match section.raw("secret") {
         None => Ok(None),
-        Some(Value::String(text)) => Secret::new(text).map(Some).map_err(invalid),
+        Some(Value::String(text)) => Secret::new(text)
+            .map(|it| Some(it.also_accepting(others)))
+            .map_err(invalid),
         Some(_) => Err(invalid(err!("must be a string", hint = "put it in quotes"))),
     }
 }

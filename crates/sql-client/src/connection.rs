@@ -68,6 +68,27 @@ const PASSWORD_MISSING: &str = "password missing";
 
 /// Connects as a client, or to a walsender. `config` has the role and the database.
 pub async fn connect(
+    config: Config,
+    credentials: &Credentials,
+    address: &Address,
+    walsender: Option<Walsender>,
+) -> Result<Connected, SqlError> {
+    let mut others = credentials.other_passwords.iter();
+    let mut attempt = credentials.clone();
+    loop {
+        match (
+            connect_once(config.clone(), &attempt, address, walsender).await,
+            others.next(),
+        ) {
+            (Err(error), Some(other)) if error.is_wrong_password() => {
+                attempt.password = Some(other.clone())
+            }
+            (result, _) => return result,
+        }
+    }
+}
+
+async fn connect_once(
     mut config: Config,
     credentials: &Credentials,
     address: &Address,

@@ -12,6 +12,8 @@ pub struct Credentials {
     pub username: Option<String>,
     /// The configured password. Only this one is ever assigned to the role.
     pub password: Option<String>,
+    /// Tried if the server rejects the password. A standby replays a change of the password late.
+    pub other_passwords: Vec<String>,
     /// Used to connect if no password is configured.
     pub password_sources: PasswordSources,
     /// Further libpq keywords (`sslmode`, `sslcert`, …) with their values.

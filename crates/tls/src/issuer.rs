@@ -22,6 +22,7 @@ const LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 pub struct Issuer {
     seed: [u8; 32],
     hosts: Vec<String>,
+    also_trusted: Vec<[u8; 32]>,
 }
 
 impl Issuer {
@@ -33,6 +34,7 @@ impl Issuer {
         Self {
             seed,
             hosts: Vec::new(),
+            also_trusted: Vec::new(),
         }
     }
 
@@ -41,10 +43,28 @@ impl Issuer {
         Self { hosts, ..self }
     }
 
-    /// The CA's certificate in PEM format. It is the same on every node, and does not expire.
+    /// Adds the CAs with these seeds to [`Self::ca`].
+    pub fn also_trusting(self, also_trusted: Vec<[u8; 32]>) -> Self {
+        Self {
+            also_trusted,
+            ..self
+        }
+    }
+
+    /// The certificates of the trusted CAs in PEM format. They are the same on every node, and do not
+    /// expire.
     pub fn ca(&self) -> Result<String> {
-        let certificate = ca_parameters().self_signed(&self.key()?).map_err(failed)?;
-        Ok(certificate.pem())
+        let certificate = |seed: &[u8; 32]| {
+            Ok(ca_parameters()
+                .self_signed(&Self::new(*seed).key()?)
+                .map_err(failed)?
+                .pem())
+        };
+        [&self.seed]
+            .into_iter()
+            .chain(&self.also_trusted)
+            .map(certificate)
+            .collect()
     }
 
     /// A new certificate followed by its private key, in PEM format. etcd requires both key

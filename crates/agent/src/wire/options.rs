@@ -83,7 +83,12 @@ pub fn api(restapi: &RestApi, tls: Option<ListenerTls>) -> ApiOptions {
 pub fn access(restapi: &RestApi) -> AccessOptions {
     let login = restapi.authentication.as_ref();
     AccessOptions {
-        login: login.map(|login| BasicLogin::new(&login.username, login.password.expose())),
+        login: login.map(|login| {
+            let passwords = [&login.password]
+                .into_iter()
+                .chain(&restapi.other_passwords);
+            BasicLogin::any_of(&login.username, passwords.map(|it| it.expose()))
+        }),
         allowlist: restapi.allowlist.clone(),
         allowlist_include_members: restapi.allowlist_include_members,
         private_config: restapi.has_managed_tls(),
@@ -165,6 +170,11 @@ pub(super) fn credentials(login: &DatabaseCredentials) -> Credentials {
             .password
             .as_ref()
             .map(|secret| secret.expose().to_owned()),
+        other_passwords: login
+            .other_passwords
+            .iter()
+            .map(|it| it.expose().to_owned())
+            .collect(),
         extra: login
             .extra
             .iter()

@@ -111,7 +111,8 @@ classify! {
             request_timeout => "restapi.request_timeout",
         }
         mixed: { tls => https, }
-        reloadable: { authentication, allowlist, allowlist_include_members, headers, }
+        reloadable: { authentication, other_passwords,
+            allowlist, allowlist_include_members, headers, }
     }
 }
 
