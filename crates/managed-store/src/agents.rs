@@ -1,5 +1,6 @@
 //! Sends signed requests to the agents of the store.
 
+use crate::encryption::KeyPair;
 use crate::http::{self, PROBE_TIMEOUT};
 use crate::message::{Command, Request, Response, Signed};
 use crate::options::{Access, Agent};
@@ -7,9 +8,10 @@ use crate::secret::{Secret, random};
 use crate::{RequestError, directory};
 use futures_util::future::join_all;
 use pgherd_api::status::Status;
-use pgherd_membership::Report;
+use pgherd_membership::{Report, Role};
 use pgherd_tls::{ClientFiles, Unnamed};
 use pgherd_types::{Result, ResultExt, bail, err};
+use serde_json::Value;
 use std::time::Duration;
 
 /// An operator can wait longer than a health check, and a command fails if an agent is missed.
@@ -100,6 +102,21 @@ impl Agents {
         let command = Some((self.query(agent).await?.challenge, command));
         let response = self.send(agent, command, None, COMMAND_TIMEOUT).await?;
         response.error.clone().map_or(Ok(response), Err)
+    }
+
+    /// Encrypts a message for the agent, and returns its response. The message depends on its role.
+    pub async fn deliver(
+        &self,
+        agent: &Agent,
+        message: impl FnOnce(Role) -> Value,
+    ) -> Result<Value> {
+        let response = self.command(agent, Command::NewKey).await?;
+        let key: Vec<u8> = serde_json::from_value(response.result)?;
+        let encrypted = KeyPair::generate()?.encrypt(&key, &message(response.report.role))?;
+        Ok(self
+            .command(agent, Command::Deliver(encrypted))
+            .await?
+            .result)
     }
 
     /// The URL of the status document of an agent that runs a database.

@@ -3,6 +3,7 @@
 
 use crate::callers::Callers;
 use crate::conditions::STALE;
+use crate::inbox::{Delivery, Inbox};
 use crate::keys::KeyCopy;
 use crate::message::{Command, Position, Request, Response, Signed};
 use crate::options::MemberOptions;
@@ -22,8 +23,8 @@ use tokio::time::{sleep, timeout};
 const STATUS_MAX_AGE: Duration = Duration::from_secs(60);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(50);
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-const FIRST_START_TIMEOUT: Duration = Duration::from_secs(30);
-const FIRST_START_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const START_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const POSITION_TIMEOUT: Duration = Duration::from_secs(10);
 const INPUTS_MAX: usize = 8;
 
@@ -38,6 +39,8 @@ pub(crate) struct Published {
     pub keys: Arc<KeyCopy>,
     /// The store does not serve yet, and will soon without the help of another node.
     pub is_starting: bool,
+    /// The local etcd, if there is one, trusts `secret` and is in contact with a quorum.
+    pub is_settled: bool,
 }
 
 impl Published {
@@ -68,6 +71,7 @@ pub struct Link {
     inputs: mpsc::Sender<Input>,
     pub(crate) instance: u64,
     pub(crate) callers: Callers,
+    inbox: Arc<Inbox>,
     read_position: Arc<dyn Fn() -> Option<Position> + Send + Sync>,
 }
 
@@ -80,6 +84,7 @@ impl Link {
             inputs,
             instance: random(),
             callers: Callers::default(),
+            inbox: Arc::default(),
             read_position: Arc::new(|| None),
         };
         (link, receiver)
@@ -111,10 +116,10 @@ impl Link {
     pub async fn started(&self) {
         let started = async {
             while self.published.load().is_starting {
-                sleep(FIRST_START_POLL_INTERVAL).await;
+                sleep(START_POLL_INTERVAL).await;
             }
         };
-        let _ = timeout(FIRST_START_TIMEOUT, started).await;
+        let _ = timeout(START_TIMEOUT, started).await;
     }
 
     /// Applies the reloadable options, or none if that would be unsafe.
@@ -123,6 +128,27 @@ impl Link {
         let options = published.options.reloaded(new, published.members.len())?;
         let sent = self.inputs.try_send(Input::Reload(Box::new(options)));
         sent.map_err(|_| busy())
+    }
+
+    /// Waits until a reload with this secret has taken effect.
+    pub async fn settled(&self, secret: &Secret) -> Result<()> {
+        let is_settled = |it: &Published| it.secret == *secret && it.is_settled;
+        let settled = async {
+            while !is_settled(&self.published.load()) {
+                sleep(START_POLL_INTERVAL).await;
+            }
+        };
+        timeout(START_TIMEOUT, settled).await.map_err(|_| {
+            err!(
+                "etcd has not reached a quorum",
+                hint = "see pgherd store status"
+            )
+        })
+    }
+
+    /// The messages that other agents send with [`crate::Agents::deliver`].
+    pub fn deliveries(&self) -> mpsc::Receiver<Delivery> {
+        self.inbox.open()
     }
 
     /// Stops the supervisor, and etcd too unless the cluster is in maintenance mode. A witness does
@@ -152,9 +178,9 @@ impl Link {
             self.callers.note(name, report);
         }
         let wants_keys = matches!(request.command, Some((_, Command::Keys)));
-        let error = match request.command.filter(|_| !wants_keys) {
-            Some((challenge, command)) => self.execute(challenge, command).await.err(),
-            None => None,
+        let result = match request.command.filter(|_| !wants_keys) {
+            Some((challenge, command)) => self.execute(challenge, command).await,
+            None => Ok(Value::Null),
         };
         let read = self.read_position.clone();
         let position = match wants_keys {
@@ -176,12 +202,13 @@ impl Link {
             status: self.status(),
             members: published.members.clone(),
             keys: wants_keys.then(|| KeyCopy::clone(&published.keys)),
-            error,
+            error: result.as_ref().err().cloned(),
+            result: result.unwrap_or_default(),
         };
         Ok(response.seal(&received.secret))
     }
 
-    async fn execute(&self, challenge: u64, command: Command) -> Result<()> {
+    async fn execute(&self, challenge: u64, command: Command) -> Result<Value> {
         self.challenge
             .compare_exchange(challenge, random(), Ordering::SeqCst, Ordering::SeqCst)
             .map_err(|_| {
@@ -190,6 +217,17 @@ impl Link {
                     hint = "try again"
                 )
             })?;
+        match command {
+            Command::NewKey => self.inbox.new_key(),
+            Command::Deliver(message) => timeout(COMMAND_TIMEOUT, self.inbox.deliver(message))
+                .await
+                .map_err(|_| busy())?,
+            command => self.command(command).await.map(|()| Value::Null),
+        }
+    }
+
+    /// Has the supervisor execute a command.
+    pub async fn command(&self, command: Command) -> Result<()> {
         let (responder, result) = oneshot::channel();
         let sent = self.inputs.try_send(Input::Command(command, responder));
         sent.map_err(|_| busy())?;
@@ -242,6 +280,7 @@ mod tests {
             members: Vec::new(),
             keys: Arc::default(),
             is_starting: false,
+            is_settled: false,
         });
         (link, inputs, secret)
     }

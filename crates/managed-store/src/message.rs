@@ -5,6 +5,7 @@
 //! once. A recorded message therefore has no effect when it is sent again.
 
 use crate::RequestError;
+use crate::encryption::Encrypted;
 use crate::keys::KeyCopy;
 use crate::secret::Secret;
 use pgherd_api::requests::SignedMessage;
@@ -39,6 +40,11 @@ pub enum Command {
     /// Holds a name or an ID.
     Remove(String),
     Recover(KeyCopy),
+    /// Fails if `Restart` would.
+    CheckRestart,
+    /// Returns the public key for one `Deliver`.
+    NewKey,
+    Deliver(Encrypted),
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -59,6 +65,8 @@ pub struct Response {
     pub(crate) instance: Option<u64>,
     /// See [`system_time_ms`].
     pub(crate) time_ms: Option<i64>,
+    /// What the command has returned.
+    pub(crate) result: Value,
     /// Why the command was not executed.
     pub(crate) error: Option<Error>,
 }

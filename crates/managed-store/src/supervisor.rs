@@ -115,6 +115,7 @@ impl Supervisor {
             members: saved.members.clone(),
             keys: keys.clone(),
             is_starting: saved.record.store.is_none() || saved.members.len() == 1,
+            is_settled: false,
             options: options.clone(),
             secret: secret.clone(),
         });

@@ -15,7 +15,9 @@ use arc_swap::ArcSwap;
 use pgherd_dcs::ClientTls;
 use pgherd_dcs::etcd::{EtcdServer, SharedServer};
 use pgherd_log_once::LogOnce;
-use pgherd_membership::{Action, Record, Report, Role, StoreId, StoreProblem, StoreStatus, Wait};
+use pgherd_membership::{
+    Action, Process, Record, Report, Role, StoreId, StoreProblem, StoreStatus, Wait,
+};
 use pgherd_types::{Error, Result, WallTime, err};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -155,6 +157,9 @@ impl Running {
             status: status.clone(),
             members: state.saved.members.clone(),
             keys: state.keys.clone(),
+            is_settled: facts.identity().is_none()
+                || (facts.process == Process::Running
+                    && facts.local().is_some_and(|it| it.has_quorum)),
             is_starting: was_starting
                 && !status.quorum
                 && is_progressing
