@@ -4,13 +4,15 @@ use crate::backup::{restore_document, restore_request};
 use crate::cluster_operation::{
     restart_document, restart_request, upgrade_document, upgrade_request,
 };
-use crate::member_change;
 use crate::openapi::parts::Body;
 use crate::response::Response;
+use crate::{member_change, rotation};
 use pgherd_api::backup::RestoreStatus;
-use pgherd_api::cluster_operation::{MemberChangeStatus, RollingRestartStatus, UpgradeStatus};
+use pgherd_api::cluster_operation::{
+    MemberChangeStatus, RollingRestartStatus, RotationStatus, UpgradeStatus,
+};
 use pgherd_api::requests::{
-    MemberChangeRequest, RestoreRequest, RollingRestartRequest, UpgradeRequest,
+    MemberChangeRequest, RestoreRequest, RollingRestartRequest, RotationRequest, UpgradeRequest,
 };
 use pgherd_types::{Cluster, Machines, OperationKind, OperationRequest, Result};
 use serde_json::{Map, Value, json};
@@ -64,6 +66,17 @@ pub(crate) const fn of(kind: OperationKind) -> Endpoint {
                 Body::of::<RestoreRequest>,
             ),
             get: ("The state of the restore", Body::of::<RestoreStatus>),
+        },
+        OperationKind::Rotation => Endpoint {
+            name: "rotation",
+            needs_body: true,
+            request: rotation::request,
+            document: |cluster| json!(rotation::document(cluster)),
+            post: (
+                "Begin, confirm or abort a rotation of the secrets",
+                Body::of::<RotationRequest>,
+            ),
+            get: ("The state of the rotation", Body::of::<RotationStatus>),
         },
         OperationKind::Member => Endpoint {
             name: "member change",

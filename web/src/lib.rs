@@ -37,6 +37,7 @@ pub mod reading;
 mod refused_handshakes;
 pub mod requests;
 pub mod response;
+mod rotation;
 pub mod routes;
 pub mod server_time;
 mod site_loss;

@@ -1,7 +1,7 @@
 //! The responses of the endpoints of cluster operations.
 
 use crate::schemas;
-use pgherd_types::{Error, MemberName, RestartPhase, Stage, UpgradePhase};
+use pgherd_types::{Error, MemberName, RestartPhase, RotationPhase, Stage, UpgradePhase};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -79,4 +79,18 @@ pub struct MemberChangeStatus {
     pub phase: &'static str,
     #[schema(value_type = Option<String>, required)]
     pub error: Option<Error>,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, ToSchema)]
+pub struct RotationStatus {
+    pub id: u64,
+    #[schema(value_type = String)]
+    pub phase: RotationPhase,
+    /// `running`, `done` or `failed`.
+    pub result: &'static str,
+    /// Why the rotation is waiting or has failed.
+    #[schema(value_type = Option<String>, required)]
+    pub error: Option<Error>,
+    #[schema(value_type = Vec<String>)]
+    pub notes: Vec<Error>,
 }

@@ -80,6 +80,11 @@ document! {
         allow_degraded?: bool,
     }
 
+    pub struct RotationRequest {
+        /// `begin`, `confirm` or `abort`.
+        action: String,
+    }
+
     pub struct BackupRequest {
         /// The default is `incremental`. `wal` only archives the current WAL, `expire` applies the
         /// retention, and `create_repository` replaces a lost repository.

@@ -12,6 +12,7 @@
 //!   files of an upgrade. `restore_without_primary` selects the member that restores a damaged
 //!   cluster.
 //! - `rolling_restart` contains both sides of a rolling restart.
+//! - `rotation` orders the phases in which the secrets are replaced.
 //! - `upgrade_phases` advances a major upgrade, `upgrade_checks` finds its obstacles, and
 //!   `upgrade_keep` selects the standby that stays on the old version.
 //! - `upgrade_member` decides what this member does to its data directory, and `upgrade_tasks` what
@@ -26,6 +27,7 @@ mod restore_phases;
 mod restore_request;
 mod restore_without_primary;
 pub(crate) mod rolling_restart;
+mod rotation;
 pub(crate) mod steps;
 mod upgrade_checks;
 mod upgrade_keep;

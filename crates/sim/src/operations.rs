@@ -174,6 +174,7 @@ impl World {
                 Moment::Member(it.phase()),
                 it.error.iter().cloned().collect(),
             ),
+            Plan::Rotation(_) => unreachable!("the simulator has no secrets"),
             Plan::Upgrade(it) => (Moment::Phase(it.phase), it.errors.clone()),
             Plan::Restore(it) => (Moment::Restore(it.phase), it.errors.clone()),
         };

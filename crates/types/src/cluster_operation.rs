@@ -4,8 +4,8 @@
 use crate::restore::{Restore, RestoreTarget, RestoredTimeline};
 use crate::upgrade::Upgrade;
 use crate::{
-    Cluster, Error, Lsn, MemberAction, MemberChange, MemberName, RestoreFindings, RestoreQuery,
-    Result, Revision, SystemId, UpgradeTask,
+    Cluster, Error, Lsn, MemberAction, MemberChange, MemberName, PhaseResult, RestoreFindings,
+    RestoreQuery, Result, Revision, Rotation, SystemId, UpgradeTask,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -44,6 +44,7 @@ pub enum Plan {
     Upgrade(Upgrade),
     Restore(Restore),
     Member(MemberChange),
+    Rotation(Rotation),
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -52,10 +53,17 @@ pub enum OperationKind {
     Upgrade,
     Restore,
     Member,
+    Rotation,
 }
 
 impl OperationKind {
-    pub const ALL: [Self; 4] = [Self::Restart, Self::Upgrade, Self::Restore, Self::Member];
+    pub const ALL: [Self; 5] = [
+        Self::Restart,
+        Self::Upgrade,
+        Self::Restore,
+        Self::Member,
+        Self::Rotation,
+    ];
 
     /// The path of the REST endpoint, without its slash.
     pub const fn path(self) -> &'static str {
@@ -64,6 +72,7 @@ impl OperationKind {
             Self::Upgrade => "upgrade",
             Self::Restore => "restore",
             Self::Member => "member-change",
+            Self::Rotation => "rotation",
         }
     }
 
@@ -74,6 +83,7 @@ impl OperationKind {
             Self::Upgrade => "major upgrade",
             Self::Restore => "restore",
             Self::Member => "member change",
+            Self::Rotation => "rotation",
         }
     }
 }
@@ -106,6 +116,7 @@ impl ClusterOperation {
             Plan::Upgrade(upgrade) => upgrade,
             Plan::Restore(restore) => restore,
             Plan::Member(change) => change,
+            Plan::Rotation(rotation) => rotation,
         }
     }
 
@@ -137,6 +148,13 @@ impl ClusterOperation {
     pub const fn member_change(&self) -> Option<&MemberChange> {
         match &self.plan {
             Plan::Member(change) => Some(change),
+            _ => None,
+        }
+    }
+
+    pub const fn rotation(&self) -> Option<&Rotation> {
+        match &self.plan {
+            Plan::Rotation(rotation) => Some(rotation),
             _ => None,
         }
     }
@@ -293,6 +311,12 @@ pub enum OperationRequest {
         allow_degraded: bool,
         machines: Machines,
     },
+    Rotate {
+        confirm: bool,
+        machines: Machines,
+    },
+    /// From the leader's agent, about the key at this revision.
+    AdvanceRotation(Option<Revision>, PhaseResult),
     End(OperationKind, Ending),
 }
 

@@ -40,6 +40,7 @@ mod program;
 pub mod progress;
 pub mod restore;
 pub mod revision;
+pub mod rotation;
 pub mod settings;
 pub mod site;
 pub mod slot;
@@ -103,6 +104,7 @@ pub use restore::{
     RestoreStep, RestoreTarget, RestoredTimeline,
 };
 pub use revision::{ChangeIndex, Revision};
+pub use rotation::{PhaseResult, Rotation, RotationPhase};
 pub use settings::{LocalPolicy, RewindPolicy, Settings};
 pub use site::CrossSite;
 pub use slot::{

@@ -1,7 +1,7 @@
 //! Validates an operator's request against the cluster, and plans the operation.
 
 use super::upgrade_state::lineage;
-use super::{member_request, restore_request, steps, upgrade_keep};
+use super::{member_request, restore_request, rotation, steps, upgrade_keep};
 use alloc::vec::Vec;
 use pgherd_types::{
     Cluster, ClusterOperation, Keep, Member, MemberChange, OperationRequest, Plan, RestartPhase,
@@ -88,6 +88,17 @@ pub fn plan(
             leader_for_new(cluster)?;
             member_request::check(cluster, settings, &change, machines, *allow_degraded)?;
             Plan::Member(change)
+        }
+        OperationRequest::Rotate { confirm, machines } => {
+            leader_for_new(cluster)?;
+            Plan::Rotation(rotation::begin(cluster, *confirm, machines)?)
+        }
+        OperationRequest::AdvanceRotation(revision, result) => {
+            let key = active.filter(|it| it.revision == *revision);
+            let (key, current) = key
+                .and_then(|it| Some((it, it.rotation()?)))
+                .ok_or("the rotation has changed")?;
+            return Ok(key.continued(Plan::Rotation(rotation::advance(current, result.clone()))));
         }
         OperationRequest::End(kind, ending) => {
             let Some(operation) = active.filter(|it| it.kind() == *kind) else {

@@ -1,7 +1,7 @@
 //! The interface between the rules of one operation and the code that all operations share.
 
 use super::{
-    member_change, restore_member, restore_phases, restore_request, rolling_restart,
+    member_change, restore_member, restore_phases, restore_request, rolling_restart, rotation,
     upgrade_phases, upgrade_request, upgrade_state,
 };
 use crate::View;
@@ -9,8 +9,8 @@ use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
     Cluster, ClusterOperation, DcsWrite, Ending, Instant, MemberChange, MemberProgress,
-    OperationTask, Plan, RestartPhase, Restore, RestorePhase, Result, RollingRestart, Upgrade,
-    UpgradePhase, bail,
+    OperationTask, Plan, RestartPhase, Restore, RestorePhase, Result, RollingRestart, Rotation,
+    Upgrade, UpgradePhase, bail, err,
 };
 
 /// How often timeouts are checked while an operation is in progress.
@@ -45,6 +45,7 @@ pub(super) fn of(operation: &ClusterOperation) -> &dyn Steps {
         Plan::Upgrade(upgrade) => upgrade,
         Plan::Restore(restore) => restore,
         Plan::Member(change) => change,
+        Plan::Rotation(rotation) => rotation,
     }
 }
 
@@ -131,5 +132,18 @@ impl Steps for MemberChange {
             "a member change cannot be aborted",
             hint = "wait for it, and run pgherd member undrain"
         )
+    }
+}
+
+impl Steps for Rotation {
+    fn due(&self, view: &View, _: &Cluster, key: &ClusterOperation, now: Instant) -> Due {
+        Due {
+            write: rotation::time_out(view, key, self, now),
+            ..Due::default()
+        }
+    }
+
+    fn end(&self, _: &Cluster, _: Ending) -> Result<(Plan, bool)> {
+        Ok((rotation::interrupted(self, err!("it was aborted")), false))
     }
 }
