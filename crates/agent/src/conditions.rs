@@ -38,6 +38,13 @@ pgherd_conditions::conditions! {
         remedy: "install the script, and make it executable for the agent's user",
         delay_s: 15,
     }
+    /// A rotation has not been completed or confirmed, so some of the old secrets are still valid.
+    ROTATION_UNFINISHED {
+        id: "rotation_unfinished",
+        severity: Advice,
+        remedy: "before a confirmation, give the clients the new CA certificate and password",
+        is_logged: false,
+    }
     /// The agent cannot write its log.
     LOG_UNWRITABLE {
         id: "log_unwritable",

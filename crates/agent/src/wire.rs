@@ -11,6 +11,7 @@ mod prepared;
 mod rehearsal;
 mod reload_report;
 mod restart_keys;
+mod rotation;
 mod settings_owner;
 mod signals;
 mod stand_in;
@@ -282,7 +283,7 @@ async fn serve(
         .await
         .map_err(|_| "could not start the agent's components".to_owned())?;
     let owner = SettingsOwner::new(
-        source,
+        source.clone(),
         (settings, certificates),
         postgres.clone(),
         reload_config,
@@ -297,6 +298,15 @@ async fn serve(
         .with_api(ApiRecipients::of(&api))
         .start();
     let reload = owner.clone().recipient();
+    if let (Some(link), Some(operations)) = (&store_link, requests.cluster_operation.clone()) {
+        let rotator = rotation::leader::Rotator {
+            source,
+            status: status.clone(),
+            postgres: postgres.clone(),
+            operations,
+        };
+        rotation::start(rotator, feed.clone(), link.clone(), reload.clone());
+    }
     let _ = shared_requests.set(Requests {
         store: managed_store,
         reload: Some(reload),

@@ -33,6 +33,7 @@ pub mod pgbouncer;
 pub mod postgresql;
 pub mod restapi;
 mod restapi_tls;
+pub mod rotation;
 pub mod scalar;
 pub mod secret;
 pub mod section;

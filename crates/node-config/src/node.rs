@@ -15,6 +15,7 @@ use super::{
     backup, consul, etcd3, events, kubernetes, paths, pgbouncer, restapi_tls, tags, virtual_ip,
     watchdog, zookeeper,
 };
+use crate::rotation::{self, NewSecrets};
 use pgherd_dcs::etcd::EtcdApi;
 use pgherd_dcs::{Backend, DcsOptions};
 use pgherd_managed_store::MemberOptions;
@@ -48,6 +49,8 @@ pub struct NodeSettings {
     pub virtual_ips: Vec<VirtualIp>,
     /// Receivers of events.
     pub webhooks: Vec<Webhook>,
+    /// The last rotation of the secrets.
+    pub rotation: Option<NewSecrets>,
 }
 
 impl NodeSettings {
@@ -125,6 +128,9 @@ pub fn read(
         watchdog: watchdog::read(root.section("watchdog")?)?,
         virtual_ips: virtual_ip::read(&root)?,
         webhooks: events::read(root.section("events")?)?,
+        rotation: root
+            .raw(rotation::SECTION)
+            .and_then(|_| NewSecrets::recorded(&map.clone().into())),
     };
     restapi_tls::add_certificate(&root, &mut settings)?;
     virtual_ip::check(&root, &settings)?;

@@ -74,6 +74,7 @@ pub fn read(
         log: log::read(root.section("log")?)?,
     };
     root.mark_known(&DATABASE_SECTIONS);
+    root.mark_known(&[crate::rotation::SECTION]);
     root.finish();
     Ok(settings)
 }

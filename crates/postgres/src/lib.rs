@@ -55,7 +55,7 @@ pub use operations::initdb::INITDB_FORBIDDEN;
 pub use operations::pg_rewind::REWIND_FORBIDDEN;
 pub use operations::promote::{forget_promotion, pre_promote, promote, promotion_is_unfinished};
 pub use operations::rewind::rewind;
-pub use operations::roles::complete as complete_roles;
+pub use operations::roles::{change_passwords, complete as complete_roles};
 pub use operations::start::{start_primary, start_replica};
 pub use operations::stop::{StopPreparation, stop_fast, stop_fast_after, stop_immediately};
 pub use operations::timeline_gaps::GapArchiver;

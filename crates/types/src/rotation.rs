@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 pub struct Rotation {
     /// The phase that is in progress, or was the last.
     pub phase: RotationPhase,
-    /// A random name of the new secrets, once every machine has them.
+    /// Identifies the new secrets, once every machine has them.
     pub secrets_id: Option<String>,
     pub has_ended: bool,
     /// Why the rotation is waiting or, once it has ended, why it has failed.

@@ -97,7 +97,7 @@ classify! {
             postgresql => postgresql,
             log => log,
         }
-        reloadable: { ctl, pgbouncer, tags, }
+        reloadable: { ctl, pgbouncer, tags, rotation, }
     }
 }
 

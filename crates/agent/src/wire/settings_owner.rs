@@ -7,6 +7,7 @@ use super::reload_report::{self, CERTIFICATES, DCS_CREDENTIALS, Rejection, STORE
 use super::stand_in::StandInSettings;
 use super::tls::{self, Certificates};
 use super::{options, restart_keys};
+use crate::conditions::ROTATION_UNFINISHED;
 use crate::logging;
 use actix::prelude::*;
 use pgherd_actors::shared_settings;
@@ -235,6 +236,13 @@ impl SettingsOwner {
     }
 
     fn publish_local(&self) {
+        let command = self
+            .current
+            .rotation
+            .as_ref()
+            .and_then(|it| it.next_command());
+        ROTATION_UNFINISHED
+            .set(command.map(|it| format!("old secrets remain valid until {it} has completed")));
         let virtual_ips = &self.at_start.virtual_ips;
         self.coordinator.do_send(LocalChanged {
             tags: self.current.tags.clone(),

@@ -1,6 +1,7 @@
 //! Runs a witness: the managed store and a small REST API, without PostgreSQL.
 
 use super::reload_report::{self, CERTIFICATES, Rejection, STORE};
+use super::rotation::machine;
 use super::tls::Certificates;
 use super::{Signals, options, restart_keys};
 use crate::{logging, reaper, service_manager};
@@ -34,16 +35,17 @@ pub fn run(source: &Source, settings: WitnessSettings) -> Result<()> {
             task::spawn(reaper::run());
         }
         service_manager::ready();
-        let mut witness = Witness {
+        let mut deliveries = link.deliveries(); let mut witness = Witness {
             current: settings.clone(),
-            at_start: settings,
-            link,
-            api,
+            at_start: settings, link: link.clone(), api,
         };
         loop {
             tokio::select! {
                 () = signals.stop.recv() => break,
-                _ = signals.hangup.recv() => witness.reload(source),
+                _ = signals.hangup.recv() => { witness.reload(source); }
+                Some(delivery) = deliveries.recv() => {
+                    machine::receive(delivery, source, &link, async || witness.reload(source)).await;
+                }
                 () = tokio::time::sleep(Issuer::RENEWAL_INTERVAL) => witness.renew_certificate(),
             }
         }
@@ -64,11 +66,12 @@ struct Witness {
 }
 
 impl Witness {
-    fn reload(&mut self, source: &Source) {
-        match self.try_reload(source) {
-            Ok(()) => reload_report::applied(),
-            Err(rejection) => reload_report::rejected(rejection),
-        }
+    /// Returns true if the new configuration took effect.
+    fn reload(&mut self, source: &Source) -> bool {
+        self.try_reload(source)
+            .map(|()| reload_report::applied())
+            .map_err(reload_report::rejected)
+            .is_ok()
     }
 
     fn try_reload(&mut self, source: &Source) -> Result<(), Rejection> {

@@ -81,6 +81,21 @@ pub(crate) async fn set_password(
     .await
 }
 
+/// Changes the passwords of these roles on the primary. A role without a password is skipped.
+pub async fn change_passwords(server: &Arc<Postgres>, passwords: &[(&str, &str)]) -> Outcome<()> {
+    let session = queries::open_new(server)
+        .await
+        .tried(|| "connect to PostgreSQL".to_owned())?;
+    disable_statement_logging(&session).await?;
+    for (name, password) in passwords {
+        if let Password::Stored(_) = stored_password(&session, name).await? {
+            let stored = Password::Stored(stored_form(&session, name, password).await?);
+            set_password(&session, name, &stored).await?;
+        }
+    }
+    Ok(())
+}
+
 /// Drops the role with which this session is connected. The session acts as the superuser for that.
 pub(crate) async fn drop_as(session: &Session, superuser: &str, name: &str) -> Outcome<()> {
     run(
@@ -361,5 +376,5 @@ async fn run(session: &Session, text: &str) -> Outcome<()> {
         .rows(text, STATEMENT_TIMEOUT)
         .await
         .map(drop)
-        .tried(|| "set up the roles of the new cluster".to_owned())
+        .tried(|| "set up the roles".to_owned())
 }
