@@ -41,6 +41,7 @@ pub mod remove;
 pub mod restart;
 pub mod restore;
 pub mod rolling_restart;
+pub mod rotate;
 pub mod run;
 pub mod schedule;
 pub mod selection;

@@ -4,6 +4,7 @@ use super::console::{Outcome, Stop, Verdict};
 use super::drivers::{self, Connection, Driver};
 use super::session::Session;
 use pgherd_agent::wire::postgres_options;
+use pgherd_node_config::rotation::SharedSecret;
 use pgherd_node_config::{DatabaseCredentials, NodeSettings};
 use pgherd_postgres::cached_config;
 use pgherd_sql_client::client::{ClientConnection, ClientLogin};
@@ -15,7 +16,7 @@ pub const VERIFICATION: &str = "sslmode=verify-full sslrootcert=pgherd-ca.crt";
 /// `docs/operate/clients.md` explains them.
 const TIMEOUTS: &str = "connect_timeout=2 tcp_user_timeout=5000 keepalives_idle=1 keepalives_interval=1 keepalives_count=3";
 
-pub async fn print_dsn(session: &Session<'_>, scope: &str, driver: Driver) -> Outcome {
+pub async fn print_dsn(session: &Session<'_>, scope: &str, driver: Driver, next: bool) -> Outcome {
     let settings = local_member(session, scope)?;
     let role = settings.postgresql.application.as_ref().ok_or_else(|| {
         err!(
@@ -24,7 +25,26 @@ pub async fn print_dsn(session: &Session<'_>, scope: &str, driver: Driver) -> Ou
                     postgresql.authentication.application"
         )
     })?;
-    verify_password(&settings, role).await?;
+    let password = if next {
+        let rotation = settings
+            .rotation
+            .as_ref()
+            .filter(|it| it.next_command().is_some());
+        let prepared = rotation.and_then(|it| it.values.get(&SharedSecret::Application));
+        Some(
+            prepared
+                .ok_or_else(|| {
+                    err!(
+                        "no new password has been prepared",
+                        hint = "run pgherd rotate first"
+                    )
+                })?
+                .as_str(),
+        )
+    } else {
+        verify_password(&settings, role).await?;
+        role.password.as_ref().map(|it| it.expose())
+    };
     let endpoints = endpoints(session, &settings).await;
     let mut parts = Vec::new();
     if settings.postgresql.tls.is_some()
@@ -48,7 +68,7 @@ pub async fn print_dsn(session: &Session<'_>, scope: &str, driver: Driver) -> Ou
     let connection = Connection {
         endpoints,
         user: &role.username,
-        password: role.password.as_ref().map(|it| it.expose()),
+        password,
         keywords,
     };
     session.console.print(connection.format(driver))?;

@@ -82,6 +82,8 @@ pub enum ClientCommand {
     /// Drain a member for maintenance, or remove it from the cluster.
     #[command(subcommand)]
     Member(super::member::MemberCommand),
+    /// Replace the passwords, the store's secret and the CA, for example after a join token has leaked.
+    Rotate(ClusterArguments<super::rotate::RotateArguments>),
     /// Operate the etcd cluster that pgherd manages itself.
     #[command(subcommand)]
     Store(StoreCommand),
@@ -118,6 +120,7 @@ impl ClientCommand {
             Self::Events(arguments) => &arguments.connection,
             Self::Explain(arguments) => &arguments.connection,
             Self::Member(command) => command.connection(),
+            Self::Rotate(arguments) => &arguments.connection,
             Self::Store(command) => return command.connection(),
             Self::Tls(TlsCommand::Ca(connection)) => connection,
             Self::Tls(TlsCommand::NewKey) => return Connection::default(),
@@ -157,6 +160,7 @@ impl ClientCommand {
             Self::Events(arguments) => events::events(session, &arguments.own).await,
             Self::Explain(arguments) => explain::explain(session, &arguments.own).await,
             Self::Member(command) => command.run(session).await,
+            Self::Rotate(arguments) => super::rotate::rotate(session, &arguments.own).await,
             Self::Store(command) => command.run(session).await,
             Self::Tls(TlsCommand::Ca(_)) => tls::print_ca(session).await,
             Self::Tls(TlsCommand::NewKey) => tls::print_new_key(session.console),

@@ -65,9 +65,15 @@ pub async fn watch<T>(
     id: u64,
     mut report: impl FnMut(&Cluster, &ClusterOperation) -> Result<Option<T>, Stop>,
 ) -> Result<T, Stop> {
-    let dcs = session.dcs(scope).await?;
+    let (mut dcs, mut latest) = (session.dcs(scope).await?, None);
     let (mut read_at, mut changed) = (boottime(), (None, boottime()));
     loop {
+        // A rotation changes the credentials of the store.
+        if let Some(new) = latest.as_ref().unwrap_or(session).reopened()
+            && let Ok(client) = new.dcs(scope).await
+        {
+            (dcs, latest) = (client, Some(new));
+        }
         match dcs.read(super::session::deadline()).await {
             Ok(reading) => {
                 read_at = boottime();

@@ -21,6 +21,9 @@ pub struct DsnArguments {
     /// recommended timeouts. It remains valid after a failover.
     #[arg(long, conflicts_with_all = ["role", "member"])]
     application: bool,
+    /// Print the password that `pgherd rotate --confirm` will set.
+    #[arg(long, requires = "application")]
+    next: bool,
     /// The driver for which `--application` prints the connection [default: libpq].
     #[arg(long, value_enum, requires = "application")]
     format: Option<super::drivers::Driver>,
@@ -36,6 +39,7 @@ pub async fn dsn(session: &Session<'_>, arguments: &DsnArguments) -> Outcome {
             session,
             &scope,
             arguments.format.unwrap_or_default(),
+            arguments.next,
         )
         .await;
     }

@@ -22,7 +22,10 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "demote-cluster",
         ],
     ),
-    ("Configuration", &["show-config", "edit-config", "reload"]),
+    (
+        "Configuration",
+        &["show-config", "edit-config", "reload", "rotate"],
+    ),
     (
         "Maintenance",
         &[

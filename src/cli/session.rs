@@ -100,6 +100,7 @@ pub struct Session<'a> {
     pub rest: Rest,
     called_as: CalledAs,
     settings: ClientSettings,
+    connection: Connection,
     backend: OnceCell<Backend>,
     /// The configuration file, or the reason why there is none.
     file: Result<PathBuf>,
@@ -140,8 +141,22 @@ impl<'a> Session<'a> {
             called_as,
             settings,
             backend: OnceCell::new(),
+            connection: connection.clone(),
             file,
         })
+    }
+
+    /// A new session, if the configuration of the DCS has changed.
+    pub fn reopened(&self) -> Option<Self> {
+        let session = Self::begin(
+            self.called_as,
+            &self.connection,
+            self.variables.clone(),
+            self.console,
+        );
+        session
+            .ok()
+            .filter(|it| it.settings.dcs != self.settings.dcs)
     }
 
     /// Returns the given cluster name, or else the configured scope.
