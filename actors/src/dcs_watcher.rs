@@ -9,6 +9,7 @@ mod reader;
 mod surveyor;
 mod watch_link;
 
+use crate::last_lease::LastLease;
 use crate::mailbox::{MAILBOX_CAPACITY, spawn_response};
 use actix::prelude::*;
 use lease_manager::{LeaseManager, OwnMember};
@@ -59,6 +60,7 @@ pub struct WatcherOptions {
     pub adopt_lease: Option<Adopted>,
     /// The API URL of a previous agent whose leader lock could not be looked up at startup.
     pub adopt_lock_at: Option<String>,
+    pub last_lease: Option<LastLease>,
 }
 
 /// The lease of a previous agent.
@@ -91,6 +93,10 @@ impl DcsWatcher {
             observed,
             lost,
         );
+        watcher
+            .leases
+            .last_lease
+            .replace(options.last_lease.clone());
         if let Some(api_url) = options.adopt_lock_at.clone() {
             watcher
                 .leases

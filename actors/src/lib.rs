@@ -36,6 +36,7 @@ pub mod failsafe_record;
 pub mod fence_keeper;
 mod host_comparison;
 mod host_keeper;
+pub mod last_lease;
 pub mod mailbox;
 mod member_survey;
 mod metrics;

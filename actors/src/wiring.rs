@@ -31,6 +31,7 @@ pub use crate::dcs_watcher::Refusal;
 use crate::dcs_watcher::{DcsWatcher, WatcherOptions};
 use crate::disk_keeper;
 use crate::failsafe_record::FailsafeRecord;
+use crate::last_lease::LastLease;
 use crate::member_survey::MemberSurveyor;
 pub use crate::peer_client::{PeerAccess, PeerLogin, Peers, SharedPeers};
 use crate::peer_prober::PeerProber;
@@ -80,6 +81,7 @@ pub struct NodeParts {
     pub led_under: Option<LeaseId>,
     /// That lease is unknown, because the DCS was unreachable at startup.
     pub may_inherit_lock: bool,
+    pub last_lease: Option<LastLease>,
     /// The dynamic configuration until the key `config` is read, as JSON text: the cached one, or
     /// `bootstrap.dcs`.
     pub bootstrap_dcs: String,
@@ -322,6 +324,7 @@ fn links(
             retry_timeout,
         },
         adopt_lease: parts.inherited.take_lease_over(parts.led_under),
+        last_lease: parts.last_lease.clone(),
         adopt_lock_at: parts.may_inherit_lock.then(|| parts.me.api_url.clone()),
     };
     let (observed, lost) = (to(&coordinator), to(&coordinator));

@@ -4,6 +4,7 @@
 use super::reader::Reader;
 use super::{Adopted, ExitNotice, Refusal};
 use crate::conditions::dcs::LEASE_RENEWAL_FAILING;
+use crate::last_lease::LastLease;
 use pgherd_clock::left_until;
 use pgherd_dcs::Dcs;
 use pgherd_messages::dcs_watcher::{Renewed, TookOver};
@@ -37,6 +38,8 @@ pub(super) struct LeaseManager {
     own_member: RefCell<Option<OwnMember>>,
     /// The name and API URL of a previous agent, until a read has shown whether it left the lock.
     lock_owner: RefCell<Option<(MemberName, String)>>,
+    /// Set until this agent has checked whether the leader lock is attached to that lease.
+    pub last_lease: RefCell<Option<LastLease>>,
 }
 
 /// This node's identity, used to detect another agent with the same name.
@@ -95,6 +98,7 @@ impl LeaseManager {
             name_expired: Cell::new(false),
             own_member: RefCell::new(None),
             lock_owner: RefCell::new(None),
+            last_lease: RefCell::new(None),
         }
     }
 
@@ -489,8 +493,26 @@ impl LeaseManager {
         Ok(held.complete(grant))
     }
 
+    /// Moves the leader lock from the previous agent's lease. After that, neither a delayed release by
+    /// that agent nor a copy of this machine can affect the lock.
+    async fn resume_lock(&self, new: LeaseId, deadline: Instant) -> DcsResult<()> {
+        let Some(last) = self.last_lease.borrow().clone() else {
+            return Ok(());
+        };
+        let leader = self.dcs.read(deadline).await?.cluster.leader;
+        self.last_lease.take();
+        if let Some(old) = leader.and_then(|key| key.lease).filter(|it| last.is(*it)) {
+            match self.dcs.move_keys(old, new, true, deadline).await {
+                Ok(()) => log::info!("resuming with the leader lock from before the shutdown"),
+                Err(cause) => log::info!("could not resume with the leader lock: {cause}"),
+            }
+        }
+        Ok(())
+    }
+
     async fn new_lease(&self, deadline: Instant) -> DcsResult<LeaseGrant> {
         let grant = self.dcs.grant(self.ttl.get(), deadline).await?;
+        self.resume_lock(grant.lease, deadline).await?;
         log::info!(
             "{} granted lease {:x} with a ttl of {} s",
             self.dcs.description(),

@@ -101,6 +101,7 @@ fn options(name: &str, url: &str, times: ChangeTimes) -> WatcherOptions {
         times,
         adopt_lease: None,
         adopt_lock_at: None,
+        last_lease: None,
     }
 }
 

@@ -29,6 +29,7 @@ use actix::Actor;
 use arc_swap::ArcSwap;
 use pgherd_actors::events::run_webhook;
 use pgherd_actors::fence_keeper::Watch;
+use pgherd_actors::last_lease::LastLease;
 use pgherd_actors::name_check::{Admitted, Newcomer};
 use pgherd_actors::wiring::{self, NodeParts, Peers, Refusal, RunningNode, SharedPeers, Unmanaged};
 use pgherd_actors::{peer_access, start_up, store_manager};
@@ -154,6 +155,7 @@ fn prepare_and_serve(source: Source, settings: NodeSettings) -> Result<()> {
         inherited,
         led_under: None,
         may_inherit_lock: false,
+        last_lease: LastLease::take(server.state_dir().path()),
         bootstrap_dcs,
         policy: settings.postgresql.policy,
         peers: peers.clone(),
@@ -161,7 +163,7 @@ fn prepare_and_serve(source: Source, settings: NodeSettings) -> Result<()> {
         events,
     };
     let api = ApiParts {
-        status,
+        status: status.clone(),
         feed,
         peers,
         certificates,
@@ -175,6 +177,7 @@ fn prepare_and_serve(source: Source, settings: NodeSettings) -> Result<()> {
             "the guard process is still running; it will exit when it no longer needs to fence PostgreSQL"
         );
     }
+    LastLease::record(server.state_dir().path(), &status.load());
     log::info!("shutdown complete");
     Ok(())
 }

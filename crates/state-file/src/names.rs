@@ -25,6 +25,8 @@ pub const LOCK: &str = "lock";
 pub const AGENT: &str = "agent";
 /// The lease grant under which PostgreSQL may accept writes.
 pub const LEASE: &str = "lease";
+/// After a clean shutdown: the lease to which the leader lock may still be attached.
+pub const LAST_LEASE: &str = "last_lease";
 /// Exists in maintenance mode.
 pub const PAUSED: &str = "paused";
 /// Exists while a server runs that no agent has managed yet.

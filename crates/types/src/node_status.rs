@@ -3,9 +3,9 @@
 
 use crate::{
     Candidacy, Cluster, CopyProgress, Counts, DcsSurvey, Disk, EarlyReport, Error, FailoverSummary,
-    Instant, LeaderLoss, MemberName, PostgresState, Resignation, Revision, Role, ScheduledRestart,
-    ServerPhase, Settings, SlotNote, SlowNetwork, StoreDescription, SystemId, Tags, Timeline,
-    WallTime,
+    Instant, LeaderLoss, LeaseId, MemberName, PostgresState, Resignation, Revision, Role,
+    ScheduledRestart, ServerPhase, Settings, SlotNote, SlowNetwork, StoreDescription, SystemId,
+    Tags, Timeline, WallTime,
 };
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -45,6 +45,8 @@ pub struct NodeStatus {
     pub awaits_reinitialization: bool,
     /// Until when the node may report itself as the leader; `None` if it may not.
     pub leader_until: Option<Instant>,
+    /// This agent's lease in the DCS.
+    pub lease: Option<LeaseId>,
     /// This node has bootstrapped the cluster, and PostgreSQL does not accept connections yet.
     pub awaits_first_start: bool,
     /// The time of the coordinator's last iteration.

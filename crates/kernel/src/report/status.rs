@@ -42,6 +42,7 @@ pub fn of(view: &View, reason: &Reason, now: Now) -> NodeStatus {
         lacks_wal: view.server.lacks_wal(now.mono),
         hands_over: view.leadership.handover().is_some(),
         scheduled_restart: view.operator.scheduled_restart().cloned(),
+        lease: view.lease.current.map(|it| it.lease),
         failsafe_active: view.dcs_lost_since.is_some() && view.lease.agreed(now.mono),
         watchdog_failed: view.watchdog_failed,
         virtual_ips: view.virtual_ips.clone(),

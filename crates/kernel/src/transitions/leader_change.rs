@@ -268,7 +268,13 @@ fn summary(
     // This node may have held the lock without being promoted, as after an incomplete takeover.
     let mut others = holder.into_iter().chain(publisher);
     let former = others.find(|name| **name != view.me.name).or(holder)?;
-    let wal_end = outage.and_then(|outage| outage.wal_end);
+    // An agent that has started without a leader finds the end of the last term in the key.
+    let recorded_end = cluster
+        .status
+        .ended_on
+        .map(|it| (it, cluster.status.optime));
+    let wal_end = outage.map_or(recorded_end, |outage| outage.wal_end);
+    let unseen_cause = recorded_end.map_or(FailoverCause::Unknown, |_| FailoverCause::Shutdown);
     // Restored keys do not show which WAL the last primary had, or who had acknowledged it.
     let is_restored = view.dcs_rollback.won_election();
     let (wal_loss, lost_bytes) = if view.system_id_changed(cluster) || is_restored {
@@ -288,7 +294,7 @@ fn summary(
         former: former.clone(),
         leader: view.me.name.clone(),
         timeline,
-        cause: outage.map_or(FailoverCause::Unknown, |outage| outage.loss.cause),
+        cause: outage.map_or(unseen_cause, |outage| outage.loss.cause),
         detection_ms: outage.and_then(|it| Some(millis(it.loss.noticed_at.since(it.healthy_at?)))),
         election_ms: outage.map(|it| millis(elected_at.since(it.loss.noticed_at))),
         promotion_ms: Some(millis(now.mono.since(elected_at))),
