@@ -8,6 +8,7 @@ pub mod cluster_operation;
 pub mod colour;
 pub mod config_change;
 pub mod config_file;
+pub mod config_history;
 pub mod console;
 pub mod dcs_url;
 pub mod demo;

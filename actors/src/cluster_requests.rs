@@ -7,6 +7,7 @@
 mod await_leader;
 mod config;
 mod failover;
+mod history;
 mod merge;
 mod operation;
 
@@ -81,6 +82,7 @@ impl Actor for ClusterRequests {
     type Context = Context<Self>;
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(MAILBOX_CAPACITY);
+        pgherd_process::task::spawn(history::watch(self.access.clone()));
     }
 }
 

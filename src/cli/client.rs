@@ -63,6 +63,8 @@ pub enum ClientCommand {
     EditConfig(ClusterArguments<edit_config::EditConfigArguments>),
     /// Show the dynamic configuration of a cluster.
     ShowConfig(ClusterArguments<show_config::ShowConfigArguments>),
+    /// Show the last 50 changes of the dynamic configuration.
+    ConfigHistory(ClusterArguments<super::config_history::ConfigHistoryArguments>),
     /// Show the history of failovers and switchovers.
     History(ClusterArguments<history::HistoryArguments>),
     /// Cancel a scheduled restart or switchover.
@@ -121,6 +123,7 @@ impl ClientCommand {
             Self::Explain(arguments) => &arguments.connection,
             Self::Member(command) => command.connection(),
             Self::Rotate(arguments) => &arguments.connection,
+            Self::ConfigHistory(arguments) => &arguments.connection,
             Self::Store(command) => return command.connection(),
             Self::Tls(TlsCommand::Ca(connection)) => connection,
             Self::Tls(TlsCommand::NewKey) => return Connection::default(),
@@ -161,6 +164,9 @@ impl ClientCommand {
             Self::Explain(arguments) => explain::explain(session, &arguments.own).await,
             Self::Member(command) => command.run(session).await,
             Self::Rotate(arguments) => super::rotate::rotate(session, &arguments.own).await,
+            Self::ConfigHistory(arguments) => {
+                super::config_history::list(session, &arguments.own).await
+            }
             Self::Store(command) => command.run(session).await,
             Self::Tls(TlsCommand::Ca(_)) => tls::print_ca(session).await,
             Self::Tls(TlsCommand::NewKey) => tls::print_new_key(session.console),

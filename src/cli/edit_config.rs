@@ -4,9 +4,10 @@
 use super::config_change::{Setting, difference, merge};
 use super::console::{Outcome, Stop, Verdict};
 use super::session::{Session, deadline};
-use super::{editor, pager};
+use super::{config_history, editor, pager};
 use clap::Args;
 use pgherd_agent::wire;
+use pgherd_dynamic_config::history::History;
 use pgherd_dynamic_config::{new_errors, new_warnings, null_slot_warnings};
 use pgherd_node_config::encoding::read_text;
 use pgherd_node_config::yaml_text;
@@ -33,6 +34,9 @@ pub struct EditConfigArguments {
     /// Replace the dynamic configuration with a YAML file (`-` reads standard input).
     #[arg(long, value_name = "FILE")]
     replace: Option<String>,
+    /// Restore this version of `pgherd config-history`.
+    #[arg(long, value_name = "VERSION", conflicts_with = "replace")]
+    revert: Option<u64>,
     /// Do not show the diff.
     #[arg(short, long)]
     quiet: bool,
@@ -44,6 +48,7 @@ pub struct EditConfigArguments {
 impl EditConfigArguments {
     fn has_changes(&self) -> bool {
         self.apply.is_some()
+            || self.revert.is_some()
             || self.replace.is_some()
             || !self.set.is_empty()
             || !self.pg.is_empty()
@@ -65,7 +70,10 @@ pub async fn edit_config(session: &Session<'_>, arguments: &EditConfigArguments)
     let old: Value = serde_json::from_str(&stored.text).unwrap_or(Value::Null);
     let old_text = yaml_text::block(&old);
     let new = if arguments.has_changes() {
-        let config = old.as_object().cloned().unwrap_or_default();
+        let mut config = old.as_object().cloned().unwrap_or_default();
+        if let Some(version) = arguments.revert {
+            config = History::of(&cluster).reverted(version, &config)?;
+        }
         changed(session, arguments, config).await?
     } else {
         let edited = editor::edit(&session.variables, &scope, &old_text)?;
@@ -97,6 +105,7 @@ pub async fn edit_config(session: &Session<'_>, arguments: &EditConfigArguments)
     if !arguments.force && !session.console.confirm("Apply these changes?").await? {
         return Ok(Verdict::Done);
     }
+    config_history::record(session, &scope, None).await;
     let write = DcsWrite::ReplaceConfig {
         text: new.to_string(),
         seen: Some(stored.mod_revision),
@@ -113,6 +122,7 @@ pub async fn edit_config(session: &Session<'_>, arguments: &EditConfigArguments)
         }
         Err(cause) => return Err(session.dcs_error("write the configuration", cause)),
     }
+    config_history::record(session, &scope, Some(&new.to_string())).await;
     Ok(Verdict::Done)
 }
 

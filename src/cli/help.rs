@@ -24,7 +24,13 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ),
     (
         "Configuration",
-        &["show-config", "edit-config", "reload", "rotate"],
+        &[
+            "show-config",
+            "edit-config",
+            "config-history",
+            "reload",
+            "rotate",
+        ],
     ),
     (
         "Maintenance",

@@ -463,7 +463,7 @@ fn pg_hba(file: &str, replication: &str, encryption: &str) -> Vec<String> {
     lines.map(str::to_owned).chain([replication_line]).collect()
 }
 
-fn host_name() -> String {
+pub fn host_name() -> String {
     rustix::system::uname()
         .nodename()
         .to_string_lossy()

@@ -22,7 +22,7 @@ use body::Body;
 use pgherd_api::Field;
 use pgherd_api::requests::FailsafeRequest;
 use pgherd_messages::cluster_requests::{
-    QueryPaused, RequestCancelSwitchover, RequestClusterOperation, RequestConfig,
+    ConfigEdit, QueryPaused, RequestCancelSwitchover, RequestClusterOperation, RequestConfig,
 };
 use pgherd_messages::coordinator::{FailsafeResponse, RequestFailsafe, RequestNodeOperation};
 use pgherd_messages::events::{EventFeed, EventInput};
@@ -67,6 +67,8 @@ pub enum Operation {
     PatchConfig,
     /// `PUT /config`.
     ReplaceConfig,
+    /// `POST /config-history`.
+    RevertConfig,
     /// `POST /restart`.
     Restart,
     /// `DELETE /restart`.
@@ -101,6 +103,7 @@ impl Operation {
             Self::CancelSwitchover => "cancel switchover",
             Self::PatchConfig => "change configuration",
             Self::ReplaceConfig => "replace configuration",
+            Self::RevertConfig => "revert configuration",
             Self::Restart => "restart",
             Self::CancelRestart => "cancel restart",
             Self::Reinitialize => "reinitialize",
@@ -142,6 +145,7 @@ const ROUTES: &[(&str, &str, Operation)] = &[
     ("DELETE", "switchover", Operation::CancelSwitchover),
     ("PATCH", "config", Operation::PatchConfig),
     ("PUT", "config", Operation::ReplaceConfig),
+    ("POST", "config-history", Operation::RevertConfig),
     ("POST", "restart", Operation::Restart),
     ("DELETE", "restart", Operation::CancelRestart),
     ("POST", "reinitialize", Operation::Reinitialize),
@@ -201,9 +205,9 @@ async fn allowed(
         Ok(body) => body,
         Err(response) => return response,
     };
-    let requests = state.requests.clone();
+    let (requests, author) = (state.requests.clone(), format!("REST API from {client}"));
     let work = async move {
-        execute(operation, body, &status, &requests)
+        execute(operation, body, author, &status, &requests)
             .await
             .unwrap_or_else(|response| response)
     };
@@ -286,10 +290,17 @@ fn authorization(request: &HttpRequest) -> Option<&[u8]> {
 async fn execute(
     operation: Operation,
     body: Body,
+    author: String,
     status: &NodeStatus,
     requests: &SharedRequests,
 ) -> Result<Response, Response> {
     let now = pgherd_clock::now();
+    let config = async |edit| {
+        let request = RequestConfig { edit, author };
+        ask(requests, |r| &r.config, request, REQUEST_TIMEOUT)
+            .await
+            .map(Response::reply_json)
+    };
     let operate = async |request| {
         let message = RequestClusterOperation(request);
         let reply = ask(requests, |r| &r.cluster_operation, message, REQUEST_TIMEOUT).await?;
@@ -354,8 +365,15 @@ async fn execute(
             .await?;
             Ok(Response::reply(reply))
         }
-        Operation::PatchConfig => config(RequestConfig::Patch(body.needed()?), requests).await,
-        Operation::ReplaceConfig => config(RequestConfig::Replace(body.needed()?), requests).await,
+        Operation::PatchConfig => config(ConfigEdit::Patch(body.needed()?)).await,
+        Operation::ReplaceConfig => config(ConfigEdit::Replace(body.needed()?)).await,
+        Operation::RevertConfig => {
+            let version = body.needed()?.get("revert").and_then(Value::as_u64);
+            config(ConfigEdit::Revert(version.ok_or_else(|| {
+                body::bad("revert must be the number of a version")
+            })?))
+            .await
+        }
         Operation::Restart => {
             let server = health::server(status, now.mono)
                 .map(|server| server.postmaster_start_time.as_str());
@@ -402,12 +420,6 @@ async fn execute(
         Operation::Store => store::receive(store::of(requests)?, &body).await,
         Operation::Sigterm => Ok(Response::text(StatusCode::ACCEPTED, "shutdown scheduled")),
     }
-}
-
-async fn config(request: RequestConfig, requests: &SharedRequests) -> Result<Response, Response> {
-    ask(requests, |r| &r.config, request, REQUEST_TIMEOUT)
-        .await
-        .map(Response::reply_json)
 }
 
 async fn ask_node(

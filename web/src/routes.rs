@@ -16,9 +16,11 @@ use crate::{
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
 use pgherd_api::cluster::FailsafeMembers;
+use pgherd_dynamic_config::history::History;
 use pgherd_messages::coordinator::ObserveNow;
 use pgherd_types::node_status::NodeStatus;
 use pgherd_types::{Instant, OperationKind, RESIGNATION_HEADER};
+use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,6 +63,13 @@ fn respond_to_read(
         },
         Reading::ClusterOperation(kind) => operation(status, kind),
         Reading::Config => config(status),
+        Reading::ConfigHistory => match status.cluster() {
+            Some(cluster) => Response::json(
+                StatusCode::OK,
+                &json!({"versions": History::of(cluster).versions}),
+            ),
+            None => never_read(status),
+        },
         Reading::Failsafe => failsafe(status),
         Reading::OpenApi => openapi::response(&status.store),
         // All but the first need more than the status and are handled by `respond`.
@@ -232,7 +241,7 @@ async fn respond(request: &HttpRequest, payload: web::Payload, state: &State) ->
             .respond(request);
     }
     let reading = is_reading(request.method()).then(|| Reading::named(segment));
-    if reading == Some(Reading::Config)
+    if matches!(reading, Some(Reading::Config | Reading::ConfigHistory))
         && let Err(denied) = operations::check_config_reader(request, state)
     {
         return denied.response().respond(request);

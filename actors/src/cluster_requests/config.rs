@@ -2,12 +2,13 @@
 //! compare-and-swap.
 
 use super::merge::merged;
-use super::{Access, Now, STATUS_POLL_INTERVAL};
+use super::{Access, Now, STATUS_POLL_INTERVAL, history};
+use pgherd_dynamic_config::history::History;
 use pgherd_dynamic_config::{DynamicConfig, new_errors, null_slot_warnings, read};
-use pgherd_messages::cluster_requests::{Reply, RequestConfig};
+use pgherd_messages::cluster_requests::{ConfigEdit, Reply, RequestConfig};
 use pgherd_postgres::{PostgresOptions, validate_changed_parameters};
 use pgherd_process::task::spawn_blocking;
-use pgherd_types::{Cluster, ConfigKey, DcsError, DcsWrite, Error, Revision, err};
+use pgherd_types::{Cluster, ConfigKey, DcsError, DcsWrite, Error, Result, Revision, err};
 use serde_json::{Map, Value};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,25 +24,29 @@ const TEXT_BYTES_MAX: usize = 1 << 20;
 pub(super) async fn perform(
     access: &Access,
     binaries: Option<Arc<PostgresOptions>>,
-    request: RequestConfig,
+    RequestConfig {
+        edit: request,
+        author,
+    }: RequestConfig,
 ) -> Result<Reply, Reply> {
     let mut tries = 0;
     loop {
         tries += 1;
         let Now { cluster, .. } = access.cluster().await?;
         let key = cluster.config.as_ref();
-        if let (1, RequestConfig::Patch(patch)) = (tries, &request) {
+        if let (1, ConfigEdit::Patch(patch)) = (tries, &request) {
             let before = key.and_then(object).unwrap_or_default();
             null_slot_warnings(&before, patch)
                 .iter()
                 .for_each(|warning| log::warn!("configuration changed on request: {warning}"));
         }
         let seen = key.map(|key| key.mod_revision);
-        let Some(text) = changed(key, &request)? else {
+        let Some(text) = changed(key, &History::of(&cluster), &request)? else {
             return Ok(Reply::new(200, unchanged_text(key, &request)));
         };
         reject_new_errors(key, &text, &cluster)?;
         reject_invalid_parameters(key, &text, binaries.clone()).await?;
+        history::record(access, &cluster, None).await;
         match access
             .write(DcsWrite::ReplaceConfig {
                 text: text.clone(),
@@ -51,13 +56,14 @@ pub(super) async fn perform(
         {
             Ok(()) => {
                 warn_about(&text, &cluster);
+                history::record_own(access, &text, &author).await;
                 await_change(access, seen).await;
                 return Ok(Reply::new(200, text));
             }
             // A patch can be merged again. A replacement would overwrite the concurrent change, so
             // the client must decide.
-            Err(DcsError::Conflict)
-                if tries < TRIES && matches!(request, RequestConfig::Patch(_)) => {}
+            Err(DcsError::Conflict) if tries < TRIES && matches!(request, ConfigEdit::Patch(_)) => {
+            }
             Err(DcsError::Conflict) => {
                 let text = err!(
                     "the configuration was changed concurrently; nothing was written",
@@ -70,7 +76,7 @@ pub(super) async fn perform(
                     "could not write the dynamic configuration to {}: {cause}",
                     access.store()
                 );
-                let code = if matches!(request, RequestConfig::Patch(_)) {
+                let code = if matches!(request, ConfigEdit::Patch(_)) {
                     503
                 } else {
                     502
@@ -85,12 +91,19 @@ pub(super) async fn perform(
 }
 
 /// The new text, or `None` if no value changes.
-fn changed(key: Option<&ConfigKey>, request: &RequestConfig) -> Result<Option<String>, Reply> {
+fn changed(
+    key: Option<&ConfigKey>,
+    history: &History,
+    request: &ConfigEdit,
+) -> Result<Option<String>, Reply> {
     let present = key.and_then(object);
     let wanted = match (request, &present) {
-        (RequestConfig::Replace(wanted), _) => wanted.clone(),
-        (RequestConfig::Patch(patch), Some(present)) => merged(present, patch),
-        (RequestConfig::Patch(_), None) => {
+        (ConfigEdit::Replace(wanted), _) => wanted.clone(),
+        (ConfigEdit::Revert(version), Some(present)) => history
+            .reverted(*version, present)
+            .map_err(|cause| Reply::new(409, cause))?,
+        (ConfigEdit::Patch(patch), Some(present)) => merged(present, patch),
+        (ConfigEdit::Patch(_) | ConfigEdit::Revert(_), None) => {
             return Err(Reply::new(
                 503,
                 err!(
@@ -113,10 +126,12 @@ fn changed(key: Option<&ConfigKey>, request: &RequestConfig) -> Result<Option<St
     Ok(Some(text))
 }
 
-fn unchanged_text(key: Option<&ConfigKey>, request: &RequestConfig) -> String {
+fn unchanged_text(key: Option<&ConfigKey>, request: &ConfigEdit) -> String {
     match request {
-        RequestConfig::Replace(wanted) => Value::Object(wanted.clone()).to_string(),
-        RequestConfig::Patch(_) => key.map_or_else(|| "{}".to_owned(), |key| key.text.clone()),
+        ConfigEdit::Replace(wanted) => Value::Object(wanted.clone()).to_string(),
+        ConfigEdit::Patch(_) | ConfigEdit::Revert(_) => {
+            key.map_or_else(|| "{}".to_owned(), |key| key.text.clone())
+        }
     }
 }
 
@@ -197,7 +212,13 @@ async fn await_change(access: &Access, seen: Option<Revision>) {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
+
+    fn changed(key: Option<&ConfigKey>, edit: &ConfigEdit) -> Result<Option<String>, Reply> {
+        super::changed(key, &History::default(), edit)
+    }
+
     use serde_json::json;
 
     fn key(text: &str, valid: bool) -> ConfigKey {
@@ -215,8 +236,8 @@ mod tests {
     #[test]
     fn only_effective_changes_are_written() {
         let present = key(r#"{"ttl": 30, "a": {"b": 1}}"#, true);
-        let patch = |value: Value| changed(Some(&present), &RequestConfig::Patch(map(&value)));
-        let put = |value: Value| changed(Some(&present), &RequestConfig::Replace(map(&value)));
+        let patch = |value: Value| changed(Some(&present), &ConfigEdit::Patch(map(&value)));
+        let put = |value: Value| changed(Some(&present), &ConfigEdit::Replace(map(&value)));
         assert_eq!(patch(json!({"ttl": 30})), Ok(None));
         assert_eq!(
             patch(json!({"ttl": "30"})),
@@ -239,7 +260,7 @@ mod tests {
             put(json!({"ttl": null})),
             Ok(Some(r#"{"ttl":null}"#.to_owned()))
         );
-        let request = RequestConfig::Patch(map(&json!({"ttl": 30})));
+        let request = ConfigEdit::Patch(map(&json!({"ttl": 30})));
         assert_eq!(
             unchanged_text(Some(&present), &request),
             present.text,
@@ -296,16 +317,14 @@ mod tests {
     fn an_invalid_document_can_be_replaced_but_not_patched() {
         let value = map(&json!({"ttl": 20}));
         for absent in [None, Some(key("[]", false)), Some(key("{", false))] {
-            let patched = changed(absent.as_ref(), &RequestConfig::Patch(value.clone()));
+            let patched = changed(absent.as_ref(), &ConfigEdit::Patch(value.clone()));
             assert_eq!(patched.unwrap_err().code, 503);
-            let put = changed(absent.as_ref(), &RequestConfig::Replace(value.clone()));
+            let put = changed(absent.as_ref(), &ConfigEdit::Replace(value.clone()));
             assert_eq!(put, Ok(Some(r#"{"ttl":20}"#.to_owned())));
         }
         let large = map(&json!({"x": "x".repeat(TEXT_BYTES_MAX)}));
         assert_eq!(
-            changed(None, &RequestConfig::Replace(large))
-                .unwrap_err()
-                .code,
+            changed(None, &ConfigEdit::Replace(large)).unwrap_err().code,
             413
         );
     }

@@ -85,6 +85,11 @@ document! {
         action: String,
     }
 
+    pub struct RevertConfigRequest {
+        /// The version to restore.
+        revert: u64,
+    }
+
     pub struct BackupRequest {
         /// The default is `incremental`. `wal` only archives the current WAL, `expire` applies the
         /// retention, and `create_repository` replaces a lost repository.

@@ -8,6 +8,7 @@
 
 mod backup;
 mod findings;
+pub mod history;
 mod nearest;
 mod postgresql;
 mod roles;

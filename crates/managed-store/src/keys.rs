@@ -12,9 +12,10 @@ use std::time::Duration;
 
 /// Without `initialize`, a node with an empty disk would create a new database and become the
 /// leader.
-const RESTORED: [&str; 5] = [
+const RESTORED: [&str; 6] = [
     "initialize",
     "config",
+    "config_history",
     "history",
     "timeline",
     MemberRecords::KEY,

@@ -62,11 +62,20 @@ pub struct QueryPaused;
 /// Changes the dynamic configuration. The response body is the new configuration.
 #[derive(Message, Clone, PartialEq, Debug)]
 #[rtype(result = "Reply")]
-pub enum RequestConfig {
+pub struct RequestConfig {
+    pub edit: ConfigEdit,
+    /// For the history.
+    pub author: String,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub enum ConfigEdit {
     /// Merges this into the configuration. null removes a key.
     Patch(Map<String, Value>),
     /// Replaces the configuration.
     Replace(Map<String, Value>),
+    /// Restores this version of the history.
+    Revert(u64),
 }
 
 /// Begins or ends a cluster operation.

@@ -415,7 +415,10 @@ impl Etcd {
                 key::put_records(cluster, records);
                 true
             }
-            DcsWrite::Records(_) | DcsWrite::Operation(_) | DcsWrite::ChangeSystem(_) => false,
+            DcsWrite::Records(_)
+            | DcsWrite::ConfigHistory { .. }
+            | DcsWrite::Operation(_)
+            | DcsWrite::ChangeSystem(_) => false,
             DcsWrite::ClaimInitialize if cluster.initialize.is_none() => {
                 let Some(lease) = attached else {
                     return Reply::LeaseGone;
@@ -609,6 +612,7 @@ impl Etcd {
     ) -> bool {
         match write {
             DcsWrite::Records(records) => records.by_name == cluster.records.by_name,
+            DcsWrite::ConfigHistory { .. } => false,
             DcsWrite::Operation(operation) => key::shows(cluster, operation),
             DcsWrite::ChangeSystem(change) => key::shows(cluster, &change.operation),
             DcsWrite::ClaimInitialize => {

@@ -85,7 +85,7 @@ pub struct StoreRecovery {
     pub lost: Vec<MemberName>,
 }
 
-/// The `config` key.
+/// The `config` or `config_history` key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConfigKey {
     /// The revision of the last modification.
@@ -122,6 +122,8 @@ pub struct Cluster {
     pub timeline_reserved: Option<Timeline>,
     /// `config`.
     pub config: Option<ConfigKey>,
+    /// `config_history`, a pgherd extension.
+    pub config_history: Option<ConfigKey>,
     /// `failover`, even if it contains no request.
     pub failover: Option<FailoverKey>,
     /// `sync`.

@@ -64,6 +64,11 @@ pub enum DcsWrite {
     Operation(Box<ClusterOperation>),
     /// Write `member_records`, if the key is still at the revision in the value.
     Records(MemberRecords),
+    /// Write this JSON text to `config_history`, if the key is still at this revision.
+    ConfigHistory {
+        text: String,
+        seen: Option<Revision>,
+    },
     /// Commit or revert a major upgrade or a restore. Requires the lock, and a DCS with transactions.
     ChangeSystem(Box<SystemChange>),
 }
@@ -86,6 +91,7 @@ impl DcsWrite {
             Self::SetFailover { .. } | Self::ClearFailover { .. } => "failover",
             Self::Sync(_) | Self::DropSync { .. } => "sync",
             Self::Failsafe(_) => "failsafe",
+            Self::ConfigHistory { .. } => "config_history",
             Self::Records(_) => MemberRecords::KEY,
             Self::Operation(_) | Self::ChangeSystem(_) => "operation",
         }

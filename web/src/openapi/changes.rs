@@ -7,7 +7,7 @@ use pgherd_api::cluster_operation::ClusterOperationAccepted;
 use pgherd_api::early::{ReachRequest, ReachResponse, VoteRequest, VoteResponse};
 use pgherd_api::requests::{
     BackupRequest, FailsafeRequest, LeaderChangeRequest, ReinitializeRequest, RestartRequest,
-    SignedMessage,
+    RevertConfigRequest, SignedMessage,
 };
 use utoipa::openapi::path::{Parameter, ParameterIn};
 
@@ -43,6 +43,11 @@ pub fn described(change: Operation) -> Described {
         Operation::ReplaceConfig => changing(
             "Replace the dynamic configuration",
             Some((Body::any_object(), true)),
+            config(),
+        ),
+        Operation::RevertConfig => changing(
+            "Restore an earlier version of the dynamic configuration",
+            Some((Body::of::<RevertConfigRequest>(), true)),
             config(),
         ),
         Operation::Restart => {

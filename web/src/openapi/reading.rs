@@ -78,24 +78,8 @@ pub fn described(reading: Reading) -> Described {
                 NEVER_READ,
             ],
         ),
-        Reading::Config => Described::reading(
-            "The dynamic configuration",
-            vec![
-                (200, "as stored", Payload::Json(Body::any_object())),
-                (
-                    401,
-                    "with `restapi.managed_tls`, other hosts need the password",
-                    Payload::Text,
-                ),
-                (
-                    403,
-                    "instead of 401, for a browser over plain HTTP",
-                    Payload::Text,
-                ),
-                (502, "the cluster has no valid configuration", Payload::Text),
-                NEVER_READ,
-            ],
-        ),
+        Reading::Config => config("The dynamic configuration"),
+        Reading::ConfigHistory => config("The last versions of the dynamic configuration"),
         Reading::Failsafe => Described::reading(
             "The failsafe topology: members that a primary contacts when it cannot reach $DCS",
             vec![
@@ -217,5 +201,26 @@ fn lag() -> Parameter {
         "lag",
         "the maximum replication lag",
         text_like("^[0-9]{1,9}(B|kB|MB|GB)?$"),
+    )
+}
+
+fn config(summary: &'static str) -> Described {
+    Described::reading(
+        summary,
+        vec![
+            (200, "as stored", Payload::Json(Body::any_object())),
+            (
+                401,
+                "with `restapi.managed_tls`, other hosts need the password",
+                Payload::Text,
+            ),
+            (
+                403,
+                "instead of 401, for a browser over plain HTTP",
+                Payload::Text,
+            ),
+            (502, "the cluster has no valid configuration", Payload::Text),
+            NEVER_READ,
+        ],
     )
 }

@@ -4,8 +4,8 @@ use super::member::decode_member;
 use super::{Complaint, Faults, failovers, manual, scalars};
 use crate::Layout;
 use pgherd_types::{
-    ChangeIndex, Cluster, Error, LeaderKey, LeaseId, Lsn, Member, MemberName, MemberRecords,
-    Revision, TimelineCause, TimelineOrigin,
+    ChangeIndex, Cluster, ConfigKey, Error, LeaderKey, LeaseId, Lsn, Member, MemberName,
+    MemberRecords, Revision, TimelineCause, TimelineOrigin,
 };
 
 /// A key as the DCS stores it.
@@ -56,6 +56,14 @@ pub fn cluster(layout: &Layout, revision: i64, keys: &[KeyValue]) -> (Cluster, V
                     Revision::new(kv.mod_revision),
                     &mut faults,
                 ))
+            }
+            // Only the history's readers parse it, and they treat an invalid value as empty.
+            b"config_history" => {
+                cluster.config_history = Some(ConfigKey {
+                    mod_revision: Revision::new(kv.mod_revision),
+                    text: String::from_utf8_lossy(&kv.value).into_owned(),
+                    valid: true,
+                })
             }
             b"failover" => {
                 cluster.failover = Some(manual::failover(
@@ -122,7 +130,7 @@ fn legacy_recovery(cluster: &Cluster) -> Option<TimelineOrigin> {
 /// True if [`cluster`] decodes this key, which is named without the cluster's prefix.
 pub(crate) fn is_known_key(name: &str) -> bool {
     const NAMES: &str = "initialize leader status optime/leader history failover_history timeline \
-                         config failover sync operation failsafe member_records";
+                         config failover sync operation failsafe member_records config_history";
     NAMES.split(' ').any(|it| it == name) || name_in_member_key(name.as_bytes()).is_some()
 }
 

@@ -111,7 +111,7 @@ pub fn operators_value(write: &DcsWrite) -> DcsResult<(Vec<u8>, RevisionGuard)> 
         DcsWrite::ReplaceConfig { text, .. } if !is_config_object(text.as_bytes()) => Err(
             DcsError::Denied("the configuration to write is not a JSON object".into()),
         ),
-        DcsWrite::ReplaceConfig { text, seen } => {
+        DcsWrite::ReplaceConfig { text, seen } | DcsWrite::ConfigHistory { text, seen } => {
             Ok((text.clone().into_bytes(), RevisionGuard::At(*seen)))
         }
         DcsWrite::SetFailover { request, guard } => Ok((encode_failover(request), *guard)),

@@ -50,6 +50,7 @@ impl Etcd2 {
             | DcsWrite::SetFailover { .. }
             | DcsWrite::Operation(_)
             | DcsWrite::Records(_)
+            | DcsWrite::ConfigHistory { .. }
             | DcsWrite::ClearFailover { .. } => {
                 return self.operators_write(&write, deadline).await;
             }
@@ -89,6 +90,7 @@ impl Etcd2 {
             | DcsWrite::SetFailover { .. }
             | DcsWrite::Operation(_)
             | DcsWrite::Records(_)
+            | DcsWrite::ConfigHistory { .. }
             | DcsWrite::ClearFailover { .. } => self.operators_write(&write, deadline).await,
         }
     }

@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 pub(super) type Patch = Map<String, Value>;
 
 /// The keys that are stored verbatim: the key, its object and its annotation.
-const VERBATIM: [(&str, Id, &str); 9] = [
+const VERBATIM: [(&str, Id, &str); 10] = [
     ("leader", Id::Leader, record::LEADER),
     ("failsafe", Id::Leader, "failsafe"),
     ("timeline", Id::Leader, "pgherdTimeline"),
@@ -20,6 +20,7 @@ const VERBATIM: [(&str, Id, &str); 9] = [
     ("config", Id::Config, "config"),
     ("history", Id::Config, "history"),
     ("operation", Id::Config, "pgherdOperation"),
+    ("config_history", Id::Config, "pgherdConfigHistory"),
     ("member_records", Id::Config, "pgherdRecords"),
 ];
 /// The other keys are JSON objects with one annotation for each field.
