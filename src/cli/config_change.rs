@@ -105,6 +105,13 @@ pub fn merge(config: &mut Map<String, Value>, change: &Map<String, Value>) {
     }
 }
 
+/// Like [`merge`]. A change that is not an object has no effect.
+pub fn apply(configuration: &mut Map<String, Value>, changes: &Value) {
+    if let Value::Object(changes) = changes {
+        merge(configuration, changes);
+    }
+}
+
 /// Returns a unified diff of two texts.
 pub fn difference(old: &str, new: &str, palette: Palette) -> String {
     let mut text = "--- \n+++ \n".to_owned();

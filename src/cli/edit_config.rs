@@ -1,19 +1,20 @@
 //! `edit-config`: shows a diff, then updates the dynamic configuration. A concurrent change is
 //! never overwritten.
 
-use super::config_change::{Setting, difference, merge};
+use super::config_change::{Setting, apply, difference, merge};
 use super::console::{Outcome, Stop, Verdict};
 use super::session::{Session, deadline};
 use super::{config_history, editor, pager};
 use clap::Args;
+use ipnet::IpNet;
 use pgherd_agent::wire;
 use pgherd_dynamic_config::history::History;
-use pgherd_dynamic_config::{new_errors, new_warnings, null_slot_warnings};
+use pgherd_dynamic_config::{DynamicConfig, network, new_errors, new_warnings, null_slot_warnings};
 use pgherd_node_config::encoding::read_text;
 use pgherd_node_config::yaml_text;
 use pgherd_postgres::validate_changed_parameters;
 use pgherd_types::{Cluster, DcsError, DcsWrite, Error, ResultExt, bail, err};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use std::path::Path;
 
 #[derive(Args)]
@@ -28,6 +29,12 @@ pub struct EditConfigArguments {
     /// Set a PostgreSQL parameter.
     #[arg(short, long = "pg", value_name = "NAME=VALUE")]
     pg: Vec<String>,
+    /// Admit clients with a password from these networks.
+    #[arg(long, value_name = "NETWORK,...", value_delimiter = ',', value_parser = network)]
+    allow: Vec<IpNet>,
+    /// Reject new connections from these networks.
+    #[arg(long, value_name = "NETWORK,...", value_delimiter = ',', value_parser = network)]
+    deny: Vec<IpNet>,
     /// Merge a YAML file into the dynamic configuration (`-` reads standard input).
     #[arg(long, value_name = "FILE")]
     apply: Option<String>,
@@ -52,6 +59,11 @@ impl EditConfigArguments {
             || self.replace.is_some()
             || !self.set.is_empty()
             || !self.pg.is_empty()
+            || self.changes_networks()
+    }
+
+    fn changes_networks(&self) -> bool {
+        !self.allow.is_empty() || !self.deny.is_empty()
     }
     fn reads_input(&self) -> bool {
         [&self.apply, &self.replace]
@@ -184,6 +196,18 @@ async fn changed(
             .map(|text| Setting::parse_parameter(text)),
     ) {
         setting.and_then(|setting| setting.apply(&mut config))?;
+    }
+    if arguments.changes_networks() {
+        let mut networks = DynamicConfig::first(&json!(config).to_string())
+            .unwrap_or_default()
+            .postgresql
+            .networks;
+        arguments
+            .allow
+            .iter()
+            .try_for_each(|it| networks.allow(*it))?;
+        arguments.deny.iter().for_each(|it| networks.deny(*it));
+        apply(&mut config, &networks.patch());
     }
     Ok(config)
 }

@@ -10,6 +10,7 @@ mod backup;
 mod findings;
 pub mod history;
 mod nearest;
+mod networks;
 mod postgresql;
 mod roles;
 mod scripts;
@@ -22,6 +23,7 @@ mod values;
 
 pub use backup::BackupSchedule;
 pub use nearest::{nearest, unknown_key};
+pub use networks::{Networks, network};
 pub use postgresql::{Parameters, PostgresqlSection, too_many_parameters};
 pub use roles::{Overlay, RoleClass};
 pub use scripts::{CallbackCommands, LocalScripts, Scripts};

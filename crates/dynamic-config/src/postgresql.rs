@@ -1,6 +1,7 @@
 //! The `postgresql` section: server parameters, scripts and replica creation methods.
 
 use crate::findings::{KEPT, Section};
+use crate::networks::Networks;
 use crate::roles::{Overlay, RoleClass};
 use crate::scripts::Scripts;
 use crate::sockets::socket_warning;
@@ -21,6 +22,7 @@ pub struct PostgresqlSection {
     pub recovery_conf: Parameters,
     /// Lines of `pg_hba.conf`. If it is empty, the file is not changed.
     pub pg_hba: Vec<String>,
+    pub networks: Networks,
     /// Lines of `pg_ident.conf`. If it is empty, the file is not changed.
     pub pg_ident: Vec<String>,
     /// Lines of `pg_hosts.conf`. If it is empty, the file is not changed.
@@ -65,6 +67,7 @@ pub(crate) fn read(section: &Section<'_>, before: &PostgresqlSection) -> Postgre
         pg_hosts: section
             .texts(&["pg_hosts"], Some(&before.pg_hosts))
             .unwrap_or_default(),
+        networks: Networks::read(section, &before.networks),
         roles: roles(section, &before.roles),
         scripts: Scripts::read(section, &before.scripts),
         replica_methods,

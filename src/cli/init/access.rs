@@ -3,6 +3,7 @@
 use super::machine::Machine;
 use clap::Args;
 use ipnet::IpNet;
+use pgherd_dynamic_config::network;
 use pgherd_types::{Result, bail, err};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -36,14 +37,6 @@ pub struct Access {
     /// Create a role and a database with this name for the application.
     #[arg(long, conflicts_with = "from_backup", value_name = "NAME", value_parser = database_name)]
     pub database: Option<String>,
-}
-
-fn network(text: &str) -> Result<IpNet, &'static str> {
-    let text = text.trim();
-    let parsed = text
-        .parse()
-        .or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
-    parsed.map_err(|_| "must be an IP address with an optional prefix length, such as 10.0.0.0/24")
 }
 
 fn database_name(text: &str) -> Result<String> {

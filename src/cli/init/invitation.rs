@@ -4,7 +4,7 @@
 use super::machine::Machine;
 use super::resources::Resources;
 use super::tuning::Tuning;
-use crate::cli::config_change::merge;
+use crate::cli::config_change::apply;
 use pgherd_node_config::NodeSettings;
 use pgherd_node_config::yaml_text::block;
 use serde::{Deserialize, Serialize};
@@ -139,13 +139,6 @@ impl Invitation {
         apply(&mut configuration, &identity);
         apply(&mut configuration, changes);
         format!("{HEADER}{}", block(&configuration.into()))
-    }
-}
-
-/// A null value removes its key.
-fn apply(configuration: &mut Map<String, Value>, changes: &Value) {
-    if let Value::Object(changes) = changes {
-        merge(configuration, changes);
     }
 }
 

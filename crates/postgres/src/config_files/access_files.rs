@@ -61,7 +61,13 @@ pub(crate) fn write(
 ) -> Outcome<Vec<Replaced>> {
     let mut replaced = Vec::new();
     for file in AccessFile::ALL {
-        let (path, lines) = (file.path(paths), file.lines(config));
+        let (path, options) = (file.path(paths), server.current());
+        let lines = match file {
+            AccessFile::Hba => config
+                .networks
+                .around(&config.pg_hba, &options.user_of(&options.replication)),
+            AccessFile::Ident => config.pg_ident.clone(),
+        };
         if !file.is_managed(paths, config) {
             server
                 .conditions

@@ -5,7 +5,7 @@ use crate::settings::controlled::{controlled, is_controlled, wal_keep_size};
 use crate::settings::options::PostgresOptions;
 use pgherd_conditions::FindingSet;
 use pgherd_dynamic_config::{
-    DynamicConfig, Overlay, Parameters, RoleClass, Scripts, StandbySection,
+    DynamicConfig, Networks, Overlay, Parameters, RoleClass, Scripts, StandbySection,
 };
 use pgherd_types::{Error, Settings, SyncMode, err};
 use std::collections::BTreeMap;
@@ -22,6 +22,7 @@ pub struct ServerConfig {
     pub parameters: BTreeMap<String, String>,
     /// Lines of `pg_hba.conf`; empty leaves the file alone.
     pub pg_hba: Vec<String>,
+    pub networks: Networks,
     /// Lines of `pg_ident.conf`; empty leaves the file alone.
     pub pg_ident: Vec<String>,
     /// Lines of `pg_hosts.conf`; empty leaves the file alone.
@@ -120,6 +121,7 @@ impl ServerConfig {
             controlled: controlled(options, &shared.parameters, findings),
             parameters,
             pg_hba: local_or(&options.pg_hba, &shared.pg_hba),
+            networks: shared.networks.clone(),
             pg_ident: local_or(&options.pg_ident, &shared.pg_ident),
             pg_hosts: local_or(&options.pg_hosts, &shared.pg_hosts),
             recovery,
