@@ -22,7 +22,7 @@ use pgherd_messages::cluster_requests::{
     RequestConfig, RequestFailover,
 };
 use pgherd_messages::dcs_watcher::{DcsCommand, FreshCluster};
-use pgherd_postgres::{Postgres, PostgresOptions};
+use pgherd_postgres::Postgres;
 use pgherd_process::task::spawn_blocking;
 use pgherd_types::{Cluster, DcsError, DcsResult, DcsWrite, Instant, NodeStatus, Settings, err};
 use pgherd_upgrade::open_bundle;
@@ -44,9 +44,7 @@ pub type SharedDcs = Arc<OnceLock<Recipient<DcsCommand>>>;
 
 pub struct ClusterRequests {
     access: Rc<Access>,
-    /// Locates the `postgres` binary that validates parameters.
-    binaries: Option<Arc<PostgresOptions>>,
-    /// Has the bundle of a major upgrade.
+    /// Validates changes of the configuration, and has the bundle of a major upgrade.
     server: Option<Arc<Postgres>>,
 }
 
@@ -61,18 +59,12 @@ impl ClusterRequests {
                 client: Rc::new(PeerClient::new(peers)),
                 permits,
             }),
-            binaries: None,
+
             server: None,
         }
     }
 
-    /// Has these PostgreSQL binaries validate the parameters of a configuration change.
-    pub fn with_binaries(mut self, options: PostgresOptions) -> Self {
-        self.binaries = Some(Arc::new(options));
-        self
-    }
-
-    pub fn with_bundle_of(mut self, server: Arc<Postgres>) -> Self {
+    pub fn with_server(mut self, server: Arc<Postgres>) -> Self {
         self.server = Some(server);
         self
     }
@@ -113,7 +105,10 @@ impl Handler<QueryPaused> for ClusterRequests {
 impl Handler<RequestConfig> for ClusterRequests {
     type Result = ResponseFuture<Reply>;
     fn handle(&mut self, request: RequestConfig, _: &mut Self::Context) -> Self::Result {
-        let (access, binaries) = (self.access.clone(), self.binaries.clone());
+        let (access, binaries) = (
+            self.access.clone(),
+            self.server.as_ref().map(|it| it.current()),
+        );
         Box::pin(async move {
             access
                 .limited(config::perform(&access, binaries, request))

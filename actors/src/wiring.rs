@@ -158,11 +158,9 @@ pub fn start(parts: NodeParts) -> RunningNode {
     let (dcs_access, status) = (SharedDcs::default(), parts.status.clone());
     let shared_dcs = dcs_access.clone();
     let peers = parts.peers.clone();
-    let (binaries, server) = (parts.postgres.options().clone(), parts.postgres.clone());
+    let server = parts.postgres.clone();
     let cluster_requests = ClusterRequests::start_in_arbiter(&dcs_thread, move |_| {
-        ClusterRequests::new(status, shared_dcs, peers)
-            .with_binaries(binaries)
-            .with_bundle_of(server)
+        ClusterRequests::new(status, shared_dcs, peers).with_server(server)
     });
     let peers = parts.peers.clone();
     let surveyor = MemberSurveyor::start_in_arbiter(&dcs_thread, |_| MemberSurveyor::new(peers));

@@ -12,7 +12,7 @@ use pgherd_dynamic_config::history::History;
 use pgherd_dynamic_config::{DynamicConfig, network, new_errors, new_warnings, null_slot_warnings};
 use pgherd_node_config::encoding::read_text;
 use pgherd_node_config::yaml_text;
-use pgherd_postgres::validate_changed_parameters;
+use pgherd_postgres::{lockouts, validate_changed_parameters};
 use pgherd_types::{Cluster, DcsError, DcsWrite, Error, ResultExt, bail, err};
 use serde_json::{Map, Value, json};
 use std::path::Path;
@@ -155,6 +155,7 @@ fn validate(
     let parameters = validate_changed_parameters(binaries.as_ref(), before, after);
     let mut errors = new_errors(before, after, all_pgherd);
     errors.extend(parameters.errors);
+    errors.extend(lockouts(binaries.as_ref(), cluster, before, after));
     if !errors.is_empty() {
         bail!(
             "invalid configuration, not applied",

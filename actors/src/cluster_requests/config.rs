@@ -6,7 +6,7 @@ use super::{Access, Now, STATUS_POLL_INTERVAL, history};
 use pgherd_dynamic_config::history::History;
 use pgherd_dynamic_config::{DynamicConfig, new_errors, null_slot_warnings, read};
 use pgherd_messages::cluster_requests::{ConfigEdit, Reply, RequestConfig};
-use pgherd_postgres::{PostgresOptions, validate_changed_parameters};
+use pgherd_postgres::{PostgresOptions, lockouts, validate_changed_parameters};
 use pgherd_process::task::spawn_blocking;
 use pgherd_types::{Cluster, ConfigKey, DcsError, DcsWrite, Error, Result, Revision, err};
 use serde_json::{Map, Value};
@@ -46,6 +46,7 @@ pub(super) async fn perform(
         };
         reject_new_errors(key, &text, &cluster)?;
         reject_invalid_parameters(key, &text, binaries.clone()).await?;
+        reject_lockout(cluster.clone(), text.clone(), binaries.clone()).await?;
         history::record(access, &cluster, None).await;
         match access
             .write(DcsWrite::ReplaceConfig {
@@ -169,6 +170,22 @@ async fn reject_invalid_parameters(
         log::warn!("configuration changed on request: {warning}");
     }
     Ok(())
+}
+
+async fn reject_lockout(
+    cluster: Arc<Cluster>,
+    text: String,
+    options: Option<Arc<PostgresOptions>>,
+) -> Result<(), Reply> {
+    let check = move || {
+        lockouts(
+            options.as_deref(),
+            &cluster,
+            cluster.config.as_ref().map_or("{}", |it| &it.text),
+            &text,
+        )
+    };
+    reject(&spawn_blocking(check).await.unwrap_or_default())
 }
 
 fn reject(errors: &[Error]) -> Result<(), Reply> {

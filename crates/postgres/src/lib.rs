@@ -77,6 +77,7 @@ pub use server::state_dir::{StateDir, agent_runs, locate as state_dir_for};
 pub use settings::backup::{BackupSource, Location, REPLICA_METHOD, RepositoryOptions};
 pub use settings::binaries::{BinaryVersion, VERSION_PLACEHOLDER};
 pub use settings::bootstrap_method::BootstrapMethod;
+pub use settings::lockout::{admits_member, lockouts};
 pub use settings::managed_tls::ManagedTls;
 pub use settings::methods::ReplicaMethod;
 pub use settings::options::{PostgresOptions, os_user, user_name};

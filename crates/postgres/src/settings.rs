@@ -7,6 +7,7 @@ pub(crate) mod bootstrap_method;
 pub(crate) mod controlled;
 pub mod libraries;
 pub(crate) mod local_options;
+pub(crate) mod lockout;
 pub(crate) mod managed_tls;
 pub(crate) mod methods;
 pub mod options;
