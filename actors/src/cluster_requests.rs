@@ -18,14 +18,15 @@ use arc_swap::ArcSwap;
 use pgherd_clock::boottime;
 use pgherd_dynamic_config::DynamicConfig;
 use pgherd_messages::cluster_requests::{
-    OpenBundle, QueryPaused, Reply, RequestCancelSwitchover, RequestClusterOperation,
-    RequestConfig, RequestFailover,
+    OpenBundle, QueryOverrides, QueryPaused, Reply, RequestCancelSwitchover,
+    RequestClusterOperation, RequestConfig, RequestFailover,
 };
 use pgherd_messages::dcs_watcher::{DcsCommand, FreshCluster};
 use pgherd_postgres::Postgres;
 use pgherd_process::task::spawn_blocking;
 use pgherd_types::{Cluster, DcsError, DcsResult, DcsWrite, Instant, NodeStatus, Settings, err};
 use pgherd_upgrade::open_bundle;
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
@@ -122,6 +123,22 @@ impl Handler<RequestClusterOperation> for ClusterRequests {
     fn handle(&mut self, request: RequestClusterOperation, _: &mut Self::Context) -> Self::Result {
         let access = self.access.clone();
         Box::pin(async move { access.limited(operation::perform(&access, request.0)).await })
+    }
+}
+
+impl Handler<QueryOverrides> for ClusterRequests {
+    type Result = ResponseFuture<BTreeMap<String, &'static str>>;
+
+    fn handle(&mut self, _: QueryOverrides, _: &mut Self::Context) -> Self::Result {
+        let server = self.server.clone();
+        let read = move || server.map(|it| pgherd_postgres::overrides(&it.current(), &it.config()));
+        Box::pin(async move {
+            spawn_blocking(read)
+                .await
+                .ok()
+                .flatten()
+                .unwrap_or_default()
+        })
     }
 }
 

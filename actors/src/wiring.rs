@@ -264,6 +264,7 @@ pub fn start(parts: NodeParts) -> RunningNode {
         cluster_operation: Some(to(&cluster_requests)),
         bundle: Some(to(&cluster_requests)),
         config: Some(to(&cluster_requests)),
+        overrides: Some(to(&cluster_requests)),
         survey: Some(to(&surveyor)),
         observe: Some(to(&coordinator)),
         explain: Some(to(&coordinator)),

@@ -5,17 +5,24 @@ use super::config_change::{Setting, apply, difference, merge};
 use super::console::{Outcome, Stop, Verdict};
 use super::session::{Session, deadline};
 use super::{config_history, editor, pager};
+use awc::http::Method;
 use clap::Args;
+use futures_util::future::join_all;
 use ipnet::IpNet;
 use pgherd_agent::wire;
+use pgherd_api_client::{Request, printable};
 use pgherd_dynamic_config::history::History;
 use pgherd_dynamic_config::{DynamicConfig, network, new_errors, new_warnings, null_slot_warnings};
 use pgherd_node_config::encoding::read_text;
 use pgherd_node_config::yaml_text;
-use pgherd_postgres::{lockouts, validate_changed_parameters};
+use pgherd_postgres::{dynamic_value, lockouts, validate_changed_parameters};
 use pgherd_types::{Cluster, DcsError, DcsWrite, Error, ResultExt, bail, err};
 use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
+
+const OVERRIDES_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Args)]
 pub struct EditConfigArguments {
@@ -96,7 +103,10 @@ pub async fn edit_config(session: &Session<'_>, arguments: &EditConfigArguments)
         session.console.print("Not changed")?;
         return Ok(Verdict::Done);
     }
-    let warnings = validate(session, &scope, &cluster, &stored.text, &new.to_string())?;
+    let mut warnings = validate(session, &scope, &cluster, &stored.text, &new.to_string())?;
+    if old["postgresql"] != new["postgresql"] {
+        warnings.extend(overridden(session, &cluster, [&old, &new]).await);
+    }
     if !arguments.quiet {
         let difference = difference(&old_text, &yaml_text::block(&new), session.console.palette);
         if session.console.terminal {
@@ -171,6 +181,37 @@ fn validate(
         )
     }));
     Ok(warnings)
+}
+
+/// The changed keys that members will ignore. A member that does not respond reports them later, as
+/// a condition.
+async fn overridden(session: &Session<'_>, cluster: &Cluster, versions: [&Value; 2]) -> Vec<Error> {
+    let [old, new] = versions.map(|it| DynamicConfig::first(&it.to_string()).unwrap_or_default());
+    let members = cluster.members.values().filter(|it| it.doc.reads_records);
+    let query = |member| {
+        session.rest.call(
+            member,
+            Request::new(Method::GET, "/config-overrides", OVERRIDES_TIMEOUT),
+        )
+    };
+    let mut warnings = Vec::new();
+    for (member, response) in members.clone().zip(join_all(members.map(query)).await) {
+        let keys = response
+            .ok()
+            .and_then(|it| serde_json::from_str::<BTreeMap<String, String>>(&it.body).ok());
+        let changed = keys
+            .iter()
+            .flatten()
+            .filter(|(key, _)| dynamic_value(&old, key) != dynamic_value(&new, key));
+        warnings.extend(changed.map(|(key, cause)| {
+            err!(
+                "{} will ignore the change of {key}, because {}",
+                member.name,
+                printable(cause)
+            )
+        }));
+    }
+    warnings
 }
 
 /// Applies the changes given as arguments: first `--replace`, then `--apply`, then individual keys.

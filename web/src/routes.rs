@@ -8,6 +8,7 @@ use crate::health::{self, Verdict};
 use crate::operations::{self, Operation, State};
 use crate::query::Parameters;
 use crate::reading::Reading;
+use crate::requests::ask;
 use crate::response::Response;
 use crate::{
     addressee, backup, cluster, cluster_operation, endpoints, events, explain, metrics, openapi,
@@ -17,6 +18,7 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
 use pgherd_api::cluster::FailsafeMembers;
 use pgherd_dynamic_config::history::History;
+use pgherd_messages::cluster_requests::QueryOverrides;
 use pgherd_messages::coordinator::ObserveNow;
 use pgherd_types::node_status::NodeStatus;
 use pgherd_types::{Instant, OperationKind, RESIGNATION_HEADER};
@@ -80,6 +82,7 @@ fn respond_to_read(
         | Reading::Summary
         | Reading::Store
         | Reading::Backup
+        | Reading::ConfigOverrides
         | Reading::Events
         | Reading::Operations => health_check(status, path, &parameters, now),
     }
@@ -241,8 +244,10 @@ async fn respond(request: &HttpRequest, payload: web::Payload, state: &State) ->
             .respond(request);
     }
     let reading = is_reading(request.method()).then(|| Reading::named(segment));
-    if matches!(reading, Some(Reading::Config | Reading::ConfigHistory))
-        && let Err(denied) = operations::check_config_reader(request, state)
+    if matches!(
+        reading,
+        Some(Reading::Config | Reading::ConfigHistory | Reading::ConfigOverrides)
+    ) && let Err(denied) = operations::check_config_reader(request, state)
     {
         return denied.response().respond(request);
     }
@@ -266,6 +271,14 @@ async fn respond(request: &HttpRequest, payload: web::Payload, state: &State) ->
         Some(Reading::Backup) => backup::status(&state.requests, looks_now(request))
             .await
             .unwrap_or_else(|error| error),
+        Some(Reading::ConfigOverrides) => ask(
+            &state.requests,
+            |it| &it.overrides,
+            QueryOverrides,
+            OBSERVATION_TIMEOUT,
+        )
+        .await
+        .map_or_else(|error| error, |keys| Response::json(StatusCode::OK, &keys)),
         Some(Reading::Metrics) => metrics(state),
         Some(Reading::Explain) => {
             let status = state.status.load_full();

@@ -2,8 +2,8 @@
 
 use crate::backup_keeper::{QueryBackups, RequestBackup};
 use crate::cluster_requests::{
-    OpenBundle, QueryPaused, RequestCancelSwitchover, RequestClusterOperation, RequestConfig,
-    RequestFailover,
+    OpenBundle, QueryOverrides, QueryPaused, RequestCancelSwitchover, RequestClusterOperation,
+    RequestConfig, RequestFailover,
 };
 use crate::coordinator::{
     ObserveNow, RequestFailsafe, RequestFencingVote, RequestNodeOperation, RequestReach,
@@ -25,6 +25,8 @@ pub struct Requests {
     pub paused: Option<Recipient<QueryPaused>>,
     /// `PATCH /config`, `PUT /config`.
     pub config: Option<Recipient<RequestConfig>>,
+    /// `GET /config-overrides`.
+    pub overrides: Option<Recipient<QueryOverrides>>,
     /// `GET /backup`. `None` without a `backup` section.
     pub backups: Option<Recipient<QueryBackups>>,
     /// `POST /backup`.

@@ -4,6 +4,7 @@
 use actix::Message;
 use pgherd_types::{MemberName, OperationRequest, WallTime};
 use serde_json::{Map, Value};
+use std::collections::BTreeMap;
 
 /// A response to a REST client: HTTP status and body.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -77,6 +78,11 @@ pub enum ConfigEdit {
     /// Restores this version of the history.
     Revert(u64),
 }
+
+/// Queries the keys of the dynamic configuration that this member overrides, each with the cause.
+#[derive(Message)]
+#[rtype(result = "BTreeMap<String, &'static str>")]
+pub struct QueryOverrides;
 
 /// Begins or ends a cluster operation.
 #[derive(Message, Clone, PartialEq, Eq, Debug)]

@@ -13,6 +13,7 @@ use pgherd_postgres::{
     ManagedTls, REWIND_FORBIDDEN, ReplicaMethod, VERSION_PLACEHOLDER, command_words,
 };
 use pgherd_types::{CallbackAction, Error, HostPort, LocalPolicy};
+use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -70,6 +71,8 @@ pub struct Postgresql {
     pub default_parameters: Vec<(String, String)>,
     /// All lines of `pg_hba.conf`. `None` means that the agent does not write the file.
     pub pg_hba: Option<Vec<String>>,
+    /// The keys besides `parameters` that replace those of the dynamic configuration.
+    pub overriding_keys: Map<String, Value>,
     /// All lines of `pg_ident.conf`. `None` means that the agent does not write the file.
     pub pg_ident: Option<Vec<String>>,
     /// All lines of `pg_hosts.conf`. `None` means that the agent does not write the file.
@@ -157,6 +160,7 @@ pub fn read(section: Section) -> Result<Postgresql, SettingsError> {
         parameters: section.parameters("parameters")?,
         default_parameters: section.parameters("default_parameters")?,
         pg_hba: section.texts("pg_hba")?,
+        overriding_keys: overriding_keys(&section),
         pg_ident: section.texts("pg_ident")?,
         pg_hosts: section.texts("pg_hosts")?,
         recovery_conf: match section.raw("recovery_conf") {
@@ -384,4 +388,16 @@ fn basebackup_options(section: &Section) -> Result<Vec<String>, SettingsError> {
             .is_none()
     });
     Ok(all)
+}
+
+fn overriding_keys(section: &Section) -> Map<String, Value> {
+    const PREFIXES: &str = "pg_hba pg_ident pg_hosts parameters_ recovery_conf callbacks pre_promote \
+                            before_stop create_replica_method use_pg_rewind remove_data_directory_on_";
+    let is_shared = |key: &str| PREFIXES.split(' ').any(|it| key.starts_with(it));
+    let entries = section
+        .entries()
+        .filter(|(key, value)| is_shared(key) && !value.is_null() && **value != json!([]));
+    entries
+        .map(|(key, value)| (key.clone(), value.clone()))
+        .collect()
 }

@@ -30,6 +30,13 @@ conditions! {
         severity: Advice,
         remedy: "correct or remove the setting, unless it is meant for another version of PostgreSQL",
     }
+    /// The member's configuration file or `ALTER SYSTEM` overrides a key of the dynamic
+    /// configuration.
+    SETTING_OVERRIDDEN {
+        id: "postgres_setting_overridden",
+        severity: Advice,
+        remedy: "unless that is intended, remove the key from the member's file or run ALTER SYSTEM RESET there, and run pgherd reload",
+    }
     /// PostgreSQL rejects the configured `pg_hba` or `pg_ident`, and still uses the previous rules.
     ACCESS_RULES_REJECTED {
         id: "postgres_access_rules_rejected",

@@ -17,6 +17,7 @@ pub mod first_commits;
 mod hosts_file;
 pub(crate) mod hot_standby;
 pub(crate) mod last_options;
+pub(crate) mod overrides;
 pub mod parameter_check;
 pub(crate) mod parameter_validation;
 pub(crate) mod passfile;

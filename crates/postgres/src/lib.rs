@@ -30,6 +30,7 @@ pub mod sql;
 
 pub use config_files::cache_file::{cached_config, cached_dynamic};
 pub use config_files::debian::{competing_debian_cluster, misregistration};
+pub use config_files::overrides::{dynamic_value, overrides};
 pub use config_files::parameter_validation::{
     ParameterReport, validate_changed_parameters, validate_local_parameters,
 };

@@ -80,6 +80,7 @@ pub fn described(reading: Reading) -> Described {
         ),
         Reading::Config => config("The dynamic configuration"),
         Reading::ConfigHistory => config("The last versions of the dynamic configuration"),
+        Reading::ConfigOverrides => config("The keys that this member overrides, with the causes"),
         Reading::Failsafe => Described::reading(
             "The failsafe topology: members that a primary contacts when it cannot reach $DCS",
             vec![

@@ -132,6 +132,7 @@ pub fn postgres(settings: &NodeSettings) -> PostgresOptions {
             .as_ref()
             .map(|pairs| pairs.iter().cloned().collect()),
         overlays: from.overlays.clone(),
+        overriding_keys: from.overriding_keys.clone(),
         initdb: pairs(&settings.bootstrap.initdb),
         basebackup: pairs(&from.basebackup),
         create_replica_methods: from.create_replica_methods.clone(),

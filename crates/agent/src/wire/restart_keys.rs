@@ -261,7 +261,7 @@ classify! {
             pg_hosts, recovery_conf, overlays,
             basebackup, create_replica_methods, rewind_options, use_unix_socket,
             use_unix_socket_repl, krbsrvname, pg_ctl_timeout, scripts, after_upgrade, tls,
-            default_parameters, application,
+            default_parameters, application, overriding_keys,
         }
     }
 }

@@ -81,9 +81,15 @@ pub(crate) fn remove_from(
 
 /// Does `postgresql.auto.conf` set this parameter?
 pub fn sets(dir: &Path, name: &str) -> bool {
+    names(dir).iter().any(|it| it == name)
+}
+
+pub(crate) fn names(dir: &Path) -> Vec<String> {
     let text = fs::read(dir.join(FILE)).unwrap_or_default();
-    text.split(|byte| *byte == b'\n')
-        .any(|line| parameter_in(line) == name)
+    let names = text.split(|byte| *byte == b'\n').map(parameter_in);
+    names
+        .filter(|it| !it.is_empty() && !it.starts_with('#'))
+        .collect()
 }
 
 /// The parameter that a line sets. The values may have any encoding, so the lines are bytes.

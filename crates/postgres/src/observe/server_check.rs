@@ -10,9 +10,10 @@ mod wraparound;
 
 use crate::conditions::{
     ARCHIVE_COMMAND_FAILING, FILE_INVALID, OUTPUT_PLUGIN_UNAVAILABLE, PASSWORD_INVALID,
-    PRE_PROMOTE_UNUSABLE, REPLICATION_NOT_ALLOWED, WRAPAROUND_APPROACHING, WRAPAROUND_IMMINENT,
+    PRE_PROMOTE_UNUSABLE, REPLICATION_NOT_ALLOWED, SETTING_OVERRIDDEN, WRAPAROUND_APPROACHING,
+    WRAPAROUND_IMMINENT,
 };
-use crate::config_files::cache_file;
+use crate::config_files::{cache_file, overrides};
 use crate::server::Postgres;
 use crate::server::control_data::has_signal_file;
 use crate::server::scripts::is_executable;
@@ -39,13 +40,14 @@ const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(4);
 /// Keeps the check out of the way of a start, a promotion or a series of reloads.
 const SETTLING_TIME: Duration = Duration::from_secs(2);
 
-static KINDS: [&Kind; 8] = [
+static KINDS: [&Kind; 9] = [
     &ARCHIVE_COMMAND_FAILING,
     &FILE_INVALID,
     &OUTPUT_PLUGIN_UNAVAILABLE,
     &PASSWORD_INVALID,
     &PRE_PROMOTE_UNUSABLE,
     &REPLICATION_NOT_ALLOWED,
+    &SETTING_OVERRIDDEN,
     &WRAPAROUND_APPROACHING,
     &WRAPAROUND_IMMINENT,
 ];
@@ -225,6 +227,11 @@ fn evaluate(
     preloaded_libraries: &str,
 ) -> Vec<Finding> {
     let mut problems = Vec::from_iter(pre_promote(server));
+    problems.extend(overrides::check(
+        &server.options,
+        &server.config,
+        &server.dynamic,
+    ));
     let Some(facts) = facts else {
         return problems;
     };

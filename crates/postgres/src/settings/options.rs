@@ -10,6 +10,7 @@ use pgherd_disks::free_bytes;
 use pgherd_dynamic_config::{LocalScripts, Overlay, RoleClass};
 use pgherd_sql_client::credentials::Credentials;
 use pgherd_types::MemberName;
+use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -68,6 +69,8 @@ pub struct PostgresOptions {
     pub default_parameters: BTreeMap<String, String>,
     /// `postgresql.pg_hba`; empty leaves the file to the user.
     pub pg_hba: Vec<String>,
+    /// The keys besides `parameters` that replace those of the dynamic configuration.
+    pub overriding_keys: Map<String, Value>,
     /// `postgresql.pg_ident`; empty leaves the file to the user.
     pub pg_ident: Vec<String>,
     /// `postgresql.pg_hosts`; empty leaves the file to the user.
@@ -152,6 +155,7 @@ impl PostgresOptions {
             default_parameters: BTreeMap::new(),
             parameters: BTreeMap::new(),
             pg_hba: Vec::new(),
+            overriding_keys: Map::new(),
             pg_ident: Vec::new(),
             pg_hosts: Vec::new(),
             recovery_conf: None,
