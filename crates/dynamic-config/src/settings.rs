@@ -2,7 +2,7 @@
 
 use crate::findings::Section;
 use crate::slots;
-use crate::standby_cluster::StandbySection;
+use crate::standby_cluster::{StandbySection, remote_site};
 use crate::values::{flag, seconds, whole};
 use pgherd_types::{CrossSite, RewindPolicy, Settings, SyncMode, SyncSettings, err};
 use serde_json::Value;
@@ -82,6 +82,7 @@ pub(crate) fn read(
             before.disk_stall_timeout,
         ),
         standby_cluster: standby_cluster.map(|section| section.remote.clone()),
+        remote_site: remote_site(document, before.remote_site.as_ref()),
         sync: sync(document, before.sync),
         rewind: rewind(document, postgresql, before.rewind),
         dcs_outage_demote_early: document.read(

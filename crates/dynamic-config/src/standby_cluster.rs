@@ -45,9 +45,7 @@ pub(crate) fn read(
     let host = text("host", earlier(|it| it.remote.host.as_ref()));
     let port = section.get("port").map(|_| {
         let port = before.map_or(DEFAULT_PORT, |it| it.remote.port);
-        section.read(&["port"], DEFAULT_PORT, port, "a port", |value| {
-            u16::try_from(whole(value)?).ok()
-        })
+        read_port(&section, port)
     });
     let restore_command = text("restore_command", earlier(|it| it.restore_command.as_ref()));
     let read = StandbySection {
@@ -75,6 +73,29 @@ pub(crate) fn read(
     section.report_unknown_except_methods(&read.create_replica_methods);
     let has_source = read.remote.host.is_some() || read.restore_command.is_some();
     has_source.then_some(read)
+}
+
+pub(crate) fn remote_site(
+    document: &Section<'_>,
+    before: Option<&StandbyCluster>,
+) -> Option<StandbyCluster> {
+    let Some(section) = document.section("remote_site") else {
+        return before
+            .filter(|_| document.is_invalid_section("remote_site"))
+            .cloned();
+    };
+    let site = StandbyCluster {
+        host: section.text("host", before.and_then(|it| it.host.clone())),
+        port: read_port(&section, before.map_or(DEFAULT_PORT, |it| it.port)),
+    };
+    section.report_unknown();
+    site.host.is_some().then_some(site)
+}
+
+fn read_port(section: &Section<'_>, before: u16) -> u16 {
+    section.read(&["port"], DEFAULT_PORT, before, "a port", |value| {
+        u16::try_from(whole(value)?).ok()
+    })
 }
 
 impl StandbySection {

@@ -1,7 +1,7 @@
 //! The decision function.
 
 use crate::election::race;
-use crate::fencing::{replica_address, resumed, stop};
+use crate::fencing::{remote_site, replica_address, resumed, stop};
 use crate::leader::{lead, outdated_lock};
 use crate::lifecycle::{adopt, busy, crash_loop, maintenance, recover, shutdown, trouble};
 use crate::operator::restart;
@@ -75,7 +75,7 @@ pub fn decide(view: &View, now: Now) -> Decision {
         Situation::Race(cluster, running) => race::race(view, cluster, running, now),
         Situation::Following(cluster, running) => follow::follow(view, cluster, running, at),
     };
-    finish(view, now, verdict)
+    finish(view, now, remote_site::check_first(view, verdict, at))
 }
 
 fn finish(view: &View, now: Now, verdict: Verdict) -> Decision {

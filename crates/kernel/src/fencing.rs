@@ -2,6 +2,7 @@
 
 pub mod manual_start;
 pub mod order;
+pub mod remote_site;
 pub mod replica_address;
 pub mod resumed;
 pub mod stop;

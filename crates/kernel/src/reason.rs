@@ -21,6 +21,9 @@ pub enum Reason {
     NameTaken { me: MemberName, api_url: String },
     /// `pgherd member remove` has removed this member, so PostgreSQL stays stopped.
     MemberRemoved,
+    /// Before it starts a primary, the agent checks that the site in `remote_site` has not been
+    /// promoted.
+    CheckingRemoteSite,
     /// The DCS is unreachable, so this node keeps its current role.
     DcsNotAccessible,
     /// An operation such as a start, stop, clone, rewind or promotion is running.

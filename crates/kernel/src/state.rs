@@ -18,6 +18,7 @@ pub mod operator_requests;
 pub mod outages;
 pub mod peers;
 pub mod promotion;
+pub mod remote_site;
 pub mod replica_address;
 pub mod requests;
 pub mod server_history;

@@ -140,6 +140,7 @@ impl Digest {
             Operation::Bootstrap
             | Operation::Restore
             | Operation::StartPrimary
+            | Operation::CheckRemoteSite { .. }
             | Operation::PrePromote => {}
         }
     }

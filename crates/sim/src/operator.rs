@@ -180,6 +180,7 @@ impl World {
             Operation::Follow { upstream } => self.op_follow(n, id, upstream),
             Operation::CopySlots { from, slots } => self.op_copy_slots(n, &from, &slots),
             Operation::CheckSlotCopy { from, slots } => self.op_check_slot_copy(n, &from, &slots),
+            Operation::CheckRemoteSite { .. } => unreachable!("no run sets remote_site"),
             Operation::PrePromote => {
                 let is_slow = self.random_failure(200);
                 self.op_create(n, id, 1, if is_slow { SLOW_PRE_PROMOTE_MS } else { 5 });
@@ -420,7 +421,9 @@ impl World {
             Operation::PrePromote if self.nodes[n].pre_promote_fails_until > self.now => {
                 self.op_ends(n, OperationEnd::Refused("pre_promote failed".into()));
             }
-            Operation::PrePromote | Operation::Follow { .. } => self.op_ends(n, OperationEnd::Done),
+            Operation::CheckRemoteSite { .. }
+            | Operation::PrePromote
+            | Operation::Follow { .. } => self.op_ends(n, OperationEnd::Done),
             Operation::Stop { .. } if self.nodes[n].pg.proc == Proc::Archiving => {}
             Operation::Stop { .. } => self.op_ends(
                 n,
@@ -571,6 +574,7 @@ impl World {
             Operation::Bootstrap
             | Operation::Clone { .. }
             | Operation::Restore
+            | Operation::CheckRemoteSite { .. }
             | Operation::PrePromote
             | Operation::Upgrade(_)
             | Operation::PointInTime(_)
@@ -691,6 +695,7 @@ fn describe(operation: &Operation) -> String {
                 from.member
             )
         }
+        Operation::CheckRemoteSite { .. } => "check of the other site".to_owned(),
         Operation::PrePromote => "pre_promote".to_owned(),
         Operation::Promote { timeline, .. } => format!("promotion to timeline {timeline}"),
         Operation::Stop {

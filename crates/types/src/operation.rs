@@ -1,6 +1,6 @@
 //! Operations on PostgreSQL. Only one runs at a time.
 
-use crate::{Decoding, Error, Lsn, MemberName, RestoreStep, Timeline, UpgradeStep};
+use crate::{Decoding, Error, Lsn, MemberName, RestoreStep, SystemId, Timeline, UpgradeStep};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
@@ -80,6 +80,14 @@ pub enum Operation {
         from: Upstream,
         slots: BTreeMap<String, Decoding>,
     },
+    /// Fails if the other site has a primary of this system on a later timeline.
+    CheckRemoteSite {
+        site: Upstream,
+        system_id: SystemId,
+        timeline: Timeline,
+        /// The last check has found one, so this one also fails if a server is unreachable.
+        was_promoted: bool,
+    },
     /// Run the `pre_promote` script, if there is one. Ends as [`OperationEnd::Refused`] if it
     /// fails.
     PrePromote,
@@ -123,6 +131,7 @@ impl Operation {
             Self::StartReplica { .. } => "starting as a secondary",
             Self::Follow { .. } => "changing primary_conninfo",
             Self::CopySlots { .. } | Self::CheckSlotCopy { .. } => "copying logical slots",
+            Self::CheckRemoteSite { .. } => "check of the other site",
             Self::PrePromote => "pre_promote",
             Self::Promote { .. } => "promote",
             Self::Stop { .. } => "stop",
@@ -143,6 +152,7 @@ impl Operation {
             Self::StartReplica { .. } => "standby startup",
             Self::Follow { .. } => "upstream change",
             Self::CopySlots { .. } | Self::CheckSlotCopy { .. } => "logical slot copy",
+            Self::CheckRemoteSite { .. } => "check of the other site",
             Self::PrePromote => "pre_promote",
             Self::Promote { .. } => "promote",
             Self::Stop { .. } => "PostgreSQL shutdown",

@@ -53,6 +53,8 @@ pub struct Settings {
     pub disk_stall_timeout: Duration,
     /// The leader follows the primary of another cluster, and no member is promoted.
     pub standby_cluster: Option<StandbyCluster>,
+    /// The servers of another cluster, which may have been promoted in place of this one.
+    pub remote_site: Option<StandbyCluster>,
     /// Synchronous replication.
     pub sync: SyncSettings,
     /// How a diverged data directory is repaired.
@@ -127,6 +129,7 @@ impl Default for Settings {
             early_failover_timeout: Duration::ZERO,
             disk_stall_timeout: Duration::from_secs(30),
             standby_cluster: None,
+            remote_site: None,
             sync: SyncSettings::default(),
             rewind: RewindPolicy::default(),
             dcs_outage_demote_early: false,

@@ -35,6 +35,7 @@ impl Reason {
                 hint = "if this persists, check the {store} addresses, the network and the TLS \
                         certificates"
             ),
+            Self::CheckingRemoteSite => err!("checking whether the other site has been promoted"),
             Self::MemberRemoved => err!(
                 "this member has been removed from the cluster, so PostgreSQL stays stopped",
                 hint = "disable pgherd on this machine, or readmit it with pgherd member undrain"

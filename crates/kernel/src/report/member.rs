@@ -300,6 +300,7 @@ pub fn phase(view: &View) -> ServerPhase {
             | Operation::Rewind { .. }
             | Operation::CopySlots { .. }
             | Operation::CheckSlotCopy { .. }
+            | Operation::CheckRemoteSite { .. }
             | Operation::Upgrade(_)
             | Operation::PointInTime(_),
         )

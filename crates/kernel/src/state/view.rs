@@ -27,6 +27,7 @@ use super::upstream::UpstreamMemory;
 use crate::early::{EarlyMemory, OwnFencingVote};
 use crate::poolers::PoolerMemory;
 use crate::slots::SlotMemory;
+use crate::state::remote_site::RemoteSite;
 use crate::sync::SyncMemory;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -182,6 +183,7 @@ pub struct View {
     pub me: Me,
     /// The configured tags, while `me` has those of a drained member.
     pub(crate) undrained_tags: Option<Tags>,
+    pub(crate) remote_site: RemoteSite,
     /// The effective dynamic configuration.
     pub settings: Settings,
     /// When the agent started.

@@ -208,6 +208,10 @@ impl View {
                 self.unreplicated = UnreplicatedCommits::Absent;
             }
             (Operation::Upgrade(step), end) => self.upgrade_step_finished(step, end, now),
+            (Operation::CheckRemoteSite { .. }, OperationEnd::Done) => self.remote_site.clear(now),
+            (Operation::CheckRemoteSite { .. }, OperationEnd::Failed(_)) => {
+                self.remote_site.is_promoted = true
+            }
             (Operation::CheckSlotCopy { .. }, end) => self.slots.copy_checked(end, now),
             (Operation::CopySlots { .. }, end) => self.slots.copy_ended(end),
             (Operation::PrePromote, OperationEnd::Done) => {

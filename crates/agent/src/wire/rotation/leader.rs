@@ -295,6 +295,8 @@ fn notes(settings: &NodeSettings, status: &NodeStatus, completed: &Completed) ->
             "the database passwords and the CA are unchanged",
             hint = "rotate them in the source cluster"
         ));
+    } else if status.settings.remote_site.is_some() {
+        notes.push(err!("the standby cluster needs the new passwords before its next connection", hint = "repeat pgherd join-token --standby-cluster, and there run pgherd init --join --update-secrets"));
     }
     for (name, record) in status.cluster().iter().flat_map(|it| &it.records.by_name) {
         if record.state != RecordedState::Removed && !completed.contains_key(name.as_str()) {
