@@ -14,7 +14,8 @@ pub struct DemoteArguments {
     /// Name of the cluster [default: the cluster of the configuration file].
     #[arg(value_name = "CLUSTER")]
     cluster: Option<String>,
-    /// Host of the remote primary, or several hosts separated by commas.
+    /// Host of the remote primary, or several hosts separated by commas [default: the hosts of
+    /// remote_site].
     #[arg(long)]
     host: Option<String>,
     /// Port of the remote primary.
@@ -55,13 +56,20 @@ pub async fn demote(session: &Session<'_>, arguments: &DemoteArguments) -> Outco
         primary_slot_name,
         ..
     } = arguments;
+    let (mut host, mut port) = (host.clone(), *port);
     if host.is_none() && port.is_none() && restore_command.is_none() {
-        return Err(Stop::Usage(err!(
-            "At least --host, --port or --restore-command should be specified"
-        )));
+        let cluster = session
+            .cluster(&session.scope(arguments.cluster.as_ref())?)
+            .await?;
+        let Some(site) = settings_of(&cluster).remote_site else {
+            return Err(Stop::Usage(err!(
+                "At least --host, --port or --restore-command should be specified"
+            )));
+        };
+        (host, port) = (site.host, Some(site.port));
     }
     let values = [
-        ("host", host.clone().map(Value::from)),
+        ("host", host.map(Value::from)),
         ("port", port.map(Value::from)),
         ("restore_command", restore_command.clone().map(Value::from)),
         (
@@ -108,14 +116,20 @@ impl Change {
     async fn make(&self, session: &Session<'_>, cluster: Option<&String>, force: bool) -> Outcome {
         let scope = session.scope(cluster)?;
         let cluster = session.cluster(&scope).await?;
-        let Some(leader) = cluster.leader.as_ref().map(|leader| leader.name.clone()) else {
+        let leader = cluster.leader.as_ref().map(|leader| &leader.name);
+        let is_failed_site =
+            session.is_pgherd() && self.section.is_object() && cluster.running_primary().is_none();
+        if leader.is_none() && !is_failed_site {
             bail!("This cluster has no leader");
-        };
-        if self.is_done(&cluster, &leader) && is_standby(&cluster) == self.section.is_object() {
+        }
+        if self.is_done(&cluster, leader) && is_standby(&cluster) == self.section.is_object() {
             session
                 .console
                 .print("Cluster is already in the required state")?;
             return Ok(Verdict::Done);
+        }
+        if is_failed_site {
+            session.console.warn("the members will be rewound, which discards the commits that the other site has not received");
         }
         let action = self.action;
         if !force
@@ -138,11 +152,11 @@ impl Change {
             ))?;
             return Ok(Verdict::Refused);
         }
-        self.wait(session, &scope, &leader).await
+        self.wait(session, &scope, leader).await
     }
 
     /// Waits until the leader has its new role, and both it and the former leader are running.
-    async fn wait(&self, session: &Session<'_>, scope: &str, old: &MemberName) -> Outcome {
+    async fn wait(&self, session: &Session<'_>, scope: &str, old: Option<&MemberName>) -> Outcome {
         let until = pgherd_clock::boottime() + ROLE_CHANGE_TIMEOUT;
         loop {
             let cluster = session.cluster(scope).await?;
@@ -165,13 +179,13 @@ impl Change {
         }
     }
 
-    fn is_done(&self, cluster: &Cluster, old: &MemberName) -> bool {
+    fn is_done(&self, cluster: &Cluster, old: Option<&MemberName>) -> bool {
         let is_running =
             |name: &MemberName| cluster.doc_of(name).is_some_and(|it| it.state == "running");
         let leader_is_done = cluster
             .leader_member()
             .is_some_and(|leader| leader.doc.role == Some(self.role) && is_running(&leader.name));
-        leader_is_done && is_running(old)
+        leader_is_done && old.is_none_or(is_running)
     }
 }
 
@@ -180,7 +194,7 @@ fn is_standby(cluster: &Cluster) -> bool {
     settings_of(cluster).standby_cluster.is_some()
 }
 
-fn status(cluster: &Cluster, old: &MemberName) -> String {
+fn status(cluster: &Cluster, old: Option<&MemberName>) -> String {
     let member = |name: &MemberName| {
         let doc = cluster.doc_of(name);
         let role = doc.and_then(|doc| doc.role).map_or("unknown", Role::as_str);
@@ -189,7 +203,11 @@ fn status(cluster: &Cluster, old: &MemberName) -> String {
             doc.map_or("unknown", |doc| doc.state.as_str())
         )
     };
-    match cluster.leader.as_ref().map(|leader| &leader.name) {
+    let leader = cluster.leader.as_ref().map(|leader| &leader.name);
+    let Some(old) = old.or(leader) else {
+        return "no leader".to_owned();
+    };
+    match leader {
         None => format!("no leader; {}", member(old)),
         Some(leader) if leader == old => format!("leader {}", member(leader)),
         Some(leader) => format!("leader {}; {}", member(leader), member(old)),
