@@ -12,29 +12,26 @@ mod passwords;
 mod plan;
 mod replication;
 mod resources;
+mod running_server;
 mod service_user;
 mod template;
 mod token;
 mod tuning;
 
-use super::config_change::merge;
-use super::{fail, variables};
+use super::fail;
 use clap::Args;
 use pgherd_dcs::is_loopback;
-use pgherd_node_config::address::is_wildcard;
 use pgherd_node_config::yaml_text;
 use pgherd_postgres::os_user;
-use pgherd_sql_client::client::{ClientConnection, ClientLogin};
-use pgherd_types::{Error, HostPort, Result, bail, err};
+use pgherd_types::{Error, Result, err};
+use running_server::settings_of_server;
 use rustix::fs::{FileType, Mode};
-use serde_json::{Map, Value, json};
-use std::collections::BTreeMap;
+use serde_json::Value;
 use std::fs::{DirBuilder, OpenOptions};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use tokio_postgres::config::Host;
 
 #[derive(Args)]
 pub struct InitArguments {
@@ -57,20 +54,6 @@ pub struct InitArguments {
 const SAMPLE: &str = include_str!("../../config/pgherd.yml");
 /// Markers of the sample lines that differ between servers.
 const SERVER_MARKS: [&str; 3] = ["# (1)", "# (2)", "# (3)"];
-
-/// Parameters that must be the same on all members. They keep the values of the running server, so
-/// that no restart is needed.
-const SHARED: [&str; 9] = [
-    "max_connections",
-    "max_locks_per_transaction",
-    "max_prepared_transactions",
-    "max_replication_slots",
-    "max_wal_senders",
-    "max_worker_processes",
-    "track_commit_timestamp",
-    "wal_level",
-    "wal_log_hints",
-];
 
 const HEADER: &str = "\
 # Generated from the running PostgreSQL server. Review scope, the DCS section and the addresses.
@@ -231,238 +214,6 @@ fn create(path: &Path, text: &str) -> std::io::Result<()> {
     file.write_all(text.as_bytes())
 }
 
-/// The server's address and credentials.
-struct Server {
-    host: String,
-    port: u16,
-    login: ClientLogin,
-}
-
-impl Server {
-    /// Missing parts are taken from the libpq environment variables.
-    fn from_dsn(dsn: Option<&str>) -> Result<Self> {
-        let wrong = |e| format!("invalid --dsn: {e}");
-        let config: tokio_postgres::Config = dsn.unwrap_or_default().parse().map_err(wrong)?;
-        if config.get_password().is_some() {
-            bail!(
-                "--dsn must not contain a password, because it is visible in the process list",
-                hint = "use PGPASSWORD or ~/.pgpass"
-            );
-        }
-        let variable = |name| {
-            std::env::var(name)
-                .ok()
-                .filter(|text: &String| !text.is_empty())
-        };
-        let host = config.get_hosts().first().map(|host| match host {
-            Host::Tcp(name) => name.clone(),
-            Host::Unix(directory) => directory.display().to_string(),
-        });
-        let port = config
-            .get_ports()
-            .first()
-            .copied()
-            .or_else(|| variable("PGPORT")?.parse().ok());
-        let login = ClientLogin {
-            user: config
-                .get_user()
-                .map(str::to_owned)
-                .or_else(|| variable("PGUSER"))
-                .unwrap_or_else(os_user),
-            password: None,
-            database: config.get_dbname().unwrap_or("postgres").to_owned(),
-            application_name: "pgherd init",
-            keywords: BTreeMap::new(),
-        };
-        let host = host.or_else(|| variable("PGHOST")).unwrap_or_default();
-        Ok(Self {
-            host,
-            port: port.unwrap_or(5432),
-            login,
-        })
-    }
-
-    fn is_socket(&self) -> bool {
-        self.host.is_empty() || self.host.starts_with('/')
-    }
-}
-
-/// Also returns whether the server already belongs to a cluster.
-async fn settings_of_server(dsn: Option<&str>) -> Result<(Value, bool)> {
-    let server = Server::from_dsn(dsn)?;
-    let address = if server.host.is_empty() {
-        "the local socket"
-    } else {
-        server.host.as_str()
-    };
-    let failed = |e| {
-        format!(
-            "could not read the configuration of PostgreSQL at {address}, port {}: {e}",
-            server.port
-        )
-    };
-    let connection = ClientConnection::open(&server.host, server.port, &server.login)
-        .await
-        .map_err(failed)?;
-    let found = connection
-        .query(SETTINGS_QUERY)
-        .await
-        .map_err(failed)?
-        .unwrap_or_default();
-    let pair = |row: Vec<Option<String>>| {
-        let mut row = row.into_iter();
-        Some((row.next()??, row.next()??))
-    };
-    let found: BTreeMap<String, String> = found.rows.into_iter().filter_map(pair).collect();
-    let mut settings = settings_tree(&server, &found)?;
-    let variables = pgherd_node_config::merged_variables(variables())?;
-    if ["consul", "kubernetes", "zookeeper"]
-        .iter()
-        .any(|it| variables.contains_key(*it))
-    {
-        settings.shift_remove("etcd3");
-    }
-    merge(&mut settings, &variables);
-    Ok((Value::Object(settings), has_cluster(&found)))
-}
-
-/// True if other members already determine the passwords.
-fn has_cluster(found: &BTreeMap<String, String>) -> bool {
-    found.contains_key("managed") || found.contains_key("standby")
-}
-
-/// Returns name-value pairs. Requires superuser privileges.
-const SETTINGS_QUERY: &str = "\
-    SET TRANSACTION ISOLATION LEVEL READ COMMITTED; \
-    SELECT name, pg_catalog.current_setting(name) FROM pg_catalog.pg_settings WHERE current_setting(name) <> '' \
-    UNION ALL SELECT 'bin_dir', setting FROM pg_catalog.pg_config WHERE name = 'BINDIR' \
-    UNION ALL SELECT 'hba', pg_catalog.pg_read_file(pg_catalog.current_setting('hba_file')) \
-    UNION ALL SELECT 'sockets', 'own' FROM pg_catalog.pg_settings \
-        WHERE name = 'unix_socket_directories' AND source <> 'default' \
-    UNION ALL SELECT 'without_password', 'yes' FROM pg_catalog.pg_authid \
-        WHERE rolname = current_user AND rolpassword IS NULL \
-    UNION ALL SELECT 'standby', 'yes' WHERE pg_catalog.pg_is_in_recovery() \
-    UNION ALL SELECT 'managed', 'yes' \
-        WHERE (pg_catalog.pg_stat_file('patroni.dynamic.json', true)).size IS NOT NULL \
-    UNION ALL SELECT 'replication_role', (SELECT rolname FROM pg_catalog.pg_roles \
-        WHERE rolreplication AND rolcanlogin \
-        ORDER BY rolname NOT LIKE '%replicator%', rolsuper, rolname LIMIT 1) \
-    UNION ALL SELECT 'role ' || rolname, 'yes' FROM pg_catalog.pg_roles";
-
-fn settings_tree(server: &Server, found: &BTreeMap<String, String>) -> Result<Map<String, Value>> {
-    let (host, port) = (host_name(), server.port);
-    let text = |name: &str| found.get(name).cloned().unwrap_or_default();
-    let (mut api_login, mut superuser) = (
-        json!({"username": "admin"}),
-        json!({"username": server.login.user}),
-    );
-    let replication_name = replication_role(found)?;
-    let mut replication = json!({"username": replication_name});
-    if !has_cluster(found) {
-        api_login["password"] = passwords::generate()?.into();
-        replication["password"] = passwords::generate()?.into();
-        if found.contains_key("without_password") {
-            superuser["password"] = passwords::generate()?.into();
-        }
-    }
-    if let Some(password) = server.login.known_password(&server.host, port) {
-        superuser["password"] = password.into();
-    }
-    let listen = found
-        .get("listen_addresses")
-        .map_or("localhost", String::as_str);
-    let connect_address = HostPort {
-        host: advertised_host(listen, &host).to_owned(),
-        port,
-    };
-    let mut postgresql = json!({
-        "listen": format!("{listen}:{port}"),
-        "connect_address": connect_address.to_string(),
-        "data_dir": text("data_directory"),
-        "bin_dir": text("bin_dir"),
-        "authentication": {
-            "superuser": superuser,
-            "replication": replication,
-        },
-        "pg_hba": pg_hba(&text("hba"), replication_name, &text("password_encryption")),
-        "use_unix_socket": server.is_socket(),
-    });
-    let config_file = PathBuf::from(text("config_file"));
-    if let Some(directory) = config_file
-        .parent()
-        .filter(|directory| *directory != Path::new(&text("data_directory")))
-    {
-        postgresql["config_dir"] = directory.display().to_string().into();
-    }
-    if found.contains_key("sockets") {
-        postgresql["parameters"] =
-            json!({"unix_socket_directories": text("unix_socket_directories")});
-    }
-    let shared: Map<_, _> = SHARED
-        .iter()
-        .filter_map(|name| Some(((*name).to_owned(), found.get(*name)?.clone().into())))
-        .collect();
-    // Debian names a cluster `15/main`, and spells that `15-main` where a slash is not allowed.
-    let scope = found
-        .get("cluster_name")
-        .map_or_else(|| "main".to_owned(), |name| name.replace('/', "-"));
-    let tree = json!({
-        "scope": scope,
-        "name": host,
-        "restapi": {
-            "listen": "*:8008",
-            "connect_address": format!("{host}:8008"),
-            "authentication": api_login,
-        },
-        "etcd3": {"hosts": [format!("{host}:2379")]},
-        "bootstrap": {"dcs": {"postgresql": {"use_pg_rewind": true, "parameters": shared}}},
-        "postgresql": postgresql,
-    });
-    match tree {
-        Value::Object(tree) => Ok(tree),
-        _ => Ok(Map::new()),
-    }
-}
-
-/// An existing cluster keeps its role. Otherwise the role is new, so that no password changes.
-fn replication_role(found: &BTreeMap<String, String>) -> Result<&str, &'static str> {
-    if let Some(role) = found.get("replication_role").filter(|_| has_cluster(found)) {
-        return Ok(role);
-    }
-    let names = ["replicator", "pgherd_replicator", "pgherd_replicator_2"];
-    let is_free = |name: &&str| !found.contains_key(&format!("role {name}"));
-    names
-        .into_iter()
-        .find(is_free)
-        .ok_or("could not choose a name for the replication role: all candidate names are in use")
-}
-
-/// An address on which the server listens, if possible one that other hosts can reach. `listen` is
-/// never extended, because that would expose the server to the network.
-fn advertised_host<'a>(listen: &'a str, host_name: &'a str) -> &'a str {
-    let mut hosts = listen.split(',').map(str::trim);
-    if hosts.clone().any(is_wildcard) {
-        return host_name;
-    }
-    let reachable = hosts.clone().find(|host| !is_loopback(host));
-    reachable.or_else(|| hosts.next()).unwrap_or(listen)
-}
-
-/// Returns the existing `pg_hba.conf` entries plus one for replication.
-fn pg_hba(file: &str, replication: &str, encryption: &str) -> Vec<String> {
-    let lines = file
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let method = if encryption == "md5" {
-        "md5"
-    } else {
-        "scram-sha-256"
-    };
-    let replication_line = format!("host replication {replication} all {method}");
-    lines.map(str::to_owned).chain([replication_line]).collect()
-}
-
 pub fn host_name() -> String {
     rustix::system::uname()
         .nodename()
@@ -472,8 +223,10 @@ pub fn host_name() -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::running_server::{Server, settings_tree};
     use super::*;
     use pgherd_node_config::{NodeSettings, Source, environment};
+    use pgherd_types::HostPort;
 
     /// The configuration generated from a server with Debian's defaults, as the agent reads it.
     fn generated(listen_addresses: &str) -> NodeSettings {
