@@ -206,6 +206,9 @@ fn create(path: &Path, text: &str) -> std::io::Result<()> {
             .mode(0o700)
             .create(directory)?;
     }
+    if service_user::is_sample(path) {
+        std::fs::remove_file(path)?;
+    }
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)

@@ -10,7 +10,7 @@ use pgherd_sql_client::client::{ClientConnection, ClientLogin};
 use pgherd_types::{HostPort, Result, bail};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use tokio_postgres::config::Host;
 
 /// Parameters that must be the same on all members. They keep the values of the running server, so
@@ -26,6 +26,14 @@ const SHARED: [&str; 9] = [
     "wal_level",
     "wal_log_hints",
 ];
+
+/// Parameters that describe one machine, or that pgherd sets. Each entry is a prefix.
+const NOT_SHARED: &str = "cluster_name config_file data_directory external_pid_file hba_file ident_file \
+    listen_addresses port primary_ promote_trigger_file recovery_ stats_temp_directory \
+    synchronous_standby_names";
+
+/// The rows of `SETTINGS_QUERY`.
+pub type Found = BTreeMap<String, String>;
 
 /// The server's address and credentials.
 pub struct Server {
@@ -86,6 +94,20 @@ impl Server {
 /// Also returns whether the server already belongs to a cluster.
 pub async fn settings_of_server(dsn: Option<&str>) -> Result<(Value, bool)> {
     let server = Server::from_dsn(dsn)?;
+    let found = survey(&server).await?;
+    let mut settings = settings_tree(&server, &found)?;
+    let variables = pgherd_node_config::merged_variables(variables())?;
+    if ["consul", "kubernetes", "zookeeper"]
+        .iter()
+        .any(|it| variables.contains_key(*it))
+    {
+        settings.shift_remove("etcd3");
+    }
+    merge(&mut settings, &variables);
+    Ok((Value::Object(settings), has_cluster(&found)))
+}
+
+pub async fn survey(server: &Server) -> Result<Found> {
     let address = if server.host.is_empty() {
         "the local socket"
     } else {
@@ -109,21 +131,11 @@ pub async fn settings_of_server(dsn: Option<&str>) -> Result<(Value, bool)> {
         let mut row = row.into_iter();
         Some((row.next()??, row.next()??))
     };
-    let found: BTreeMap<String, String> = found.rows.into_iter().filter_map(pair).collect();
-    let mut settings = settings_tree(&server, &found)?;
-    let variables = pgherd_node_config::merged_variables(variables())?;
-    if ["consul", "kubernetes", "zookeeper"]
-        .iter()
-        .any(|it| variables.contains_key(*it))
-    {
-        settings.shift_remove("etcd3");
-    }
-    merge(&mut settings, &variables);
-    Ok((Value::Object(settings), has_cluster(&found)))
+    Ok(found.rows.into_iter().filter_map(pair).collect())
 }
 
 /// True if other members already determine the passwords.
-fn has_cluster(found: &BTreeMap<String, String>) -> bool {
+fn has_cluster(found: &Found) -> bool {
     found.contains_key("managed") || found.contains_key("standby")
 }
 
@@ -133,6 +145,9 @@ const SETTINGS_QUERY: &str = "\
     SELECT name, pg_catalog.current_setting(name) FROM pg_catalog.pg_settings WHERE current_setting(name) <> '' \
     UNION ALL SELECT 'bin_dir', setting FROM pg_catalog.pg_config WHERE name = 'BINDIR' \
     UNION ALL SELECT 'hba', pg_catalog.pg_read_file(pg_catalog.current_setting('hba_file')) \
+    UNION ALL SELECT 'ident', pg_catalog.pg_read_file(pg_catalog.current_setting('ident_file'), 0, 1000000, true) \
+    UNION ALL (SELECT DISTINCT ON (1) 'file ' || lower(name), setting FROM pg_catalog.pg_file_settings \
+        WHERE sourcefile NOT LIKE '%/postgresql.auto.conf' ORDER BY 1, seqno DESC) \
     UNION ALL SELECT 'sockets', 'own' FROM pg_catalog.pg_settings \
         WHERE name = 'unix_socket_directories' AND source <> 'default' \
     UNION ALL SELECT 'without_password', 'yes' FROM pg_catalog.pg_authid \
@@ -145,10 +160,7 @@ const SETTINGS_QUERY: &str = "\
         ORDER BY rolname NOT LIKE '%replicator%', rolsuper, rolname LIMIT 1) \
     UNION ALL SELECT 'role ' || rolname, 'yes' FROM pg_catalog.pg_roles";
 
-pub fn settings_tree(
-    server: &Server,
-    found: &BTreeMap<String, String>,
-) -> Result<Map<String, Value>> {
+pub fn settings_tree(server: &Server, found: &Found) -> Result<Map<String, Value>> {
     let (host, port) = (host_name(), server.port);
     let text = |name: &str| found.get(name).cloned().unwrap_or_default();
     let (mut api_login, mut superuser) = (
@@ -186,21 +198,14 @@ pub fn settings_tree(
         "pg_hba": pg_hba(&text("hba"), replication_name, &text("password_encryption")),
         "use_unix_socket": server.is_socket(),
     });
-    let config_file = PathBuf::from(text("config_file"));
-    if let Some(directory) = config_file
-        .parent()
-        .filter(|directory| *directory != Path::new(&text("data_directory")))
-    {
+    if let Some(directory) = config_dir(found) {
         postgresql["config_dir"] = directory.display().to_string().into();
     }
     if found.contains_key("sockets") {
         postgresql["parameters"] =
             json!({"unix_socket_directories": text("unix_socket_directories")});
     }
-    let shared: Map<_, _> = SHARED
-        .iter()
-        .filter_map(|name| Some(((*name).to_owned(), found.get(*name)?.clone().into())))
-        .collect();
+    let shared = parameters(found);
     // Debian names a cluster `15/main`, and spells that `15-main` where a slash is not allowed.
     let scope = found
         .get("cluster_name")
@@ -223,8 +228,41 @@ pub fn settings_tree(
     }
 }
 
+/// The parameters for the dynamic configuration. They include those of files outside the data
+/// directory, which a clone does not get.
+pub fn parameters(found: &Found) -> Map<String, Value> {
+    let in_files = found
+        .iter()
+        .filter_map(|(name, value)| Some((name.strip_prefix("file ")?, value)));
+    let is_shared = |name: &str| {
+        config_dir(found).is_some()
+            && !has_cluster(found)
+            && !NOT_SHARED.split(' ').any(|it| name.starts_with(it))
+    };
+    let running = SHARED
+        .into_iter()
+        .filter_map(|name| Some((name, found.get(name)?)));
+    let all = in_files.filter(|(name, _)| is_shared(name)).chain(running);
+    let mut parameters: Map<_, _> = all
+        .map(|(name, value)| (name.to_owned(), json!(value)))
+        .collect();
+    // pg_rewind requires one of the two.
+    if found.get("data_checksums").is_some_and(|it| it == "off") {
+        parameters.insert("wal_log_hints".to_owned(), "on".into());
+    }
+    parameters
+}
+
+/// `None` if `postgresql.conf` is in the data directory.
+pub fn config_dir(found: &Found) -> Option<&Path> {
+    let data_dir = Path::new(found.get("data_directory")?);
+    Path::new(found.get("config_file")?)
+        .parent()
+        .filter(|it| *it != data_dir)
+}
+
 /// An existing cluster keeps its role. Otherwise the role is new, so that no password changes.
-fn replication_role(found: &BTreeMap<String, String>) -> Result<&str, &'static str> {
+fn replication_role(found: &Found) -> Result<&str, &'static str> {
     if let Some(role) = found.get("replication_role").filter(|_| has_cluster(found)) {
         return Ok(role);
     }
