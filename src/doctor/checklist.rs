@@ -41,7 +41,7 @@ const OPEN_HBA: ServerItem = ServerItem {
     query: "SELECT 1 FROM pg_catalog.pg_hba_file_rules \
         WHERE auth_method <> 'reject' AND (address = 'all' OR netmask IN ('0.0.0.0', '::'))",
     message: "pg_hba.conf admits connections from any address",
-    remedy: "restrict postgresql.pg_hba to your networks, then run `pgherd reload CLUSTER`",
+    remedy: "restrict postgresql.pg_hba to your networks, with `pgherd edit-config` unless the members' files set it",
 };
 
 pub fn check_host(node: &Node, report: &mut Report) {

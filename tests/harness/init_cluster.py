@@ -34,7 +34,11 @@ def run_init(pgherd: Product, node: Node, options: Sequence[str], token: str = "
     command = node.host.command([*pgherd.cli, "init", file, "--name", node.name, "--bin-dir", postgres_bin_dir(), *options])
     result = subprocess.run(command, check=False, capture_output=True, text=True, input=token, timeout=60)
     assert result.returncode == 0, f"pgherd init failed on {node.name}: {result.stderr}"
-    return yaml.safe_load(file.read_text().replace(pwd.getpwnam("postgres").pw_dir, str(node.home))), result.stdout
+    config = yaml.safe_load(file.read_text().replace(pwd.getpwnam("postgres").pw_dir, str(node.home)))
+    # Version 1.0 has the rules in every file.
+    for section in (config, config.get("bootstrap", {}).get("dcs", {})):
+        section.get("postgresql", {}).get("pg_hba", []).insert(0, "local all all trust")
+    return config, result.stdout
 
 
 class InitCluster(ManagedNetworkCluster):
@@ -60,7 +64,6 @@ class InitCluster(ManagedNetworkCluster):
             "data_dir": node.data_dir,
             "parameters": section.get("parameters", {}) | {"unix_socket_directories": node.home},
             "authentication": authentication | {"superuser": authentication["superuser"] | {"password": PASSWORD}},
-            "pg_hba": ["local all all trust", *section["pg_hba"]],
         }
         # A frozen agent must not reset the machine that runs the tests.
         return config | {"postgresql": section | overrides, "watchdog": {"mode": "off"}}

@@ -44,6 +44,9 @@ pub struct Plan {
     pub managed_tls: bool,
     #[serde(default)]
     pub access: Access,
+    /// `pg_hba` is in the dynamic configuration; false in a token of an earlier format.
+    #[serde(default)]
+    pub shares_pg_hba: bool,
     /// Of the role that `access` names.
     #[serde(default)]
     pub application_password: String,
@@ -81,6 +84,7 @@ impl Plan {
             backup: None,
             from_backup: None,
             managed_tls: true,
+            shares_pg_hba: true,
             access: Access::default(),
             application_password: passwords::generate()?,
             resources: Resources::default(),

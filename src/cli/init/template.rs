@@ -35,16 +35,26 @@ pub fn database(
     bin_dir: &Path,
     tuning: &Tuning,
 ) -> Result<String> {
+    let lines = plan.access.pg_hba(&plan.databases)?;
+    let items: String = lines.iter().map(|line| item(line)).collect();
+    let pg_hba = format!("  pg_hba:                    # replaces pg_hba.conf\n{items}");
+    let (shared, pg_hba) = match plan.shares_pg_hba {
+        true => (
+            pg_hba.lines().map(|it| format!("    {it}\n")).collect(),
+            String::new(),
+        ),
+        false => (String::new(), pg_hba),
+    };
     // Without this section, a member can never create an empty database in place of the real one.
     let bootstrap = match plan
         .databases
         .first()
         .is_some_and(|it| it.name == machine.name)
     {
-        true => bootstrap(plan, machine),
+        true => bootstrap(plan, machine, &shared),
         false => String::new(),
     };
-    let pg_hba = plan.access.pg_hba(&plan.databases)?;
+
     Ok(format!(
         r#"{common}{bootstrap}{backup}{virtual_ip}
 postgresql:
@@ -61,8 +71,7 @@ postgresql:
       username: replicator
       password: {replication_password}
 {application}{tls}  default_parameters:            # sized for this machine; `pgherd edit-config` overrides them
-{parameters}  pg_hba:                        # replaces pg_hba.conf
-{pg_hba}"#,
+{parameters}{pg_hba}"#,
         common = common(plan, machine, plan.resources.store_dir.as_deref(), None),
         backup = section("backup", plan.backup.as_ref()),
         virtual_ip = section(
@@ -75,7 +84,6 @@ postgresql:
             .parameters()
             .map(|(name, value)| format!("    {name}: {value}\n"))
             .concat(),
-        pg_hba = pg_hba.iter().map(|line| item(line)).collect::<String>(),
         port = plan.port,
         address = text(&format!("{}:{}", machine.host, plan.port)),
         data_dir = path(&plan.resources.data_dir(home)),
@@ -112,7 +120,7 @@ fn tls(plan: &Plan) -> Option<String> {
     ))
 }
 
-fn bootstrap(plan: &Plan, machine: &Machine) -> String {
+fn bootstrap(plan: &Plan, machine: &Machine, pg_hba: &str) -> String {
     let parameter =
         |(name, value): (&String, &String)| format!("        {}: {}\n", text(name), text(value));
     format!(
@@ -128,7 +136,7 @@ bootstrap:
       parameters:
         password_encryption: scram-sha-256
         restart_after_crash: 'off'   # pgherd restarts it, after checking for blocked commits
-{parameters}{source}",
+{parameters}{pg_hba}{source}",
         parameters = plan
             .source_parameters
             .iter()

@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 use std::io::{BufRead, IsTerminal, Read};
 
 /// A binary must reject a token with fields that it would ignore. Version 2 has added `ca_key`,
-/// version 3 the backups, and version 4 `managed_tls`, `access`, `resources` and invitations.
-const VERSION: u32 = 4;
+/// version 3 the backups, version 4 `managed_tls`, `access`, `resources` and invitations, and
+/// version 5 `shares_pg_hba` and the inherited keys.
+const VERSION: u32 = 5;
 const BYTES_MAX: u64 = 1 << 20;
 /// A terminal truncates a longer line of input.
 const TERMINAL_BYTES_MAX: usize = 4095;
