@@ -2,6 +2,7 @@
 //! sample.
 
 mod access;
+mod adoption;
 mod backups;
 mod cluster;
 mod invitation;

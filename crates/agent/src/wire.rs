@@ -2,6 +2,7 @@
 //!
 //! The order matters: PostgreSQL must never accept writes on this node without a fence.
 
+mod adoption;
 mod binaries;
 mod credential_files;
 mod file_checks;
@@ -309,6 +310,10 @@ async fn serve(
             operations,
         };
         rotation::start(rotator, feed.clone(), link.clone(), reload.clone());
+    }
+    let marker = state_dir.join(pgherd_state_file::names::ADOPTION_RESTART);
+    if let Some(node) = requests.node_request.clone().filter(|_| marker.exists()) {
+        task::spawn(adoption::restart_once(marker, status.clone(), node));
     }
     let _ = shared_requests.set(Requests {
         store: managed_store,

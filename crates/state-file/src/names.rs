@@ -76,6 +76,8 @@ pub const KILLED_DATABASES: Pattern = Pattern("killed-databases-<pooler>");
 pub const POSTGRES_LOG: &str = "postgres.log";
 /// The previous part of `postgres.log`.
 pub const OLD_POSTGRES_LOG: &str = "postgres.log.1";
+/// Created by `pgherd init --adopt`; exists until the agent has restarted the adopted server.
+pub const ADOPTION_RESTART: &str = "adoption_restart";
 /// Exists until a promotion has finished.
 pub const PROMOTING: &str = "promoting";
 /// The value that pgherd has set for this parameter.

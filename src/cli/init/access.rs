@@ -113,7 +113,7 @@ impl Access {
     }
 
     /// Members are listed by address, because a name in `pg_hba.conf` depends on reverse DNS.
-    fn networks(&self, members: &[Machine]) -> Result<Vec<IpNet>> {
+    pub fn networks(&self, members: &[Machine]) -> Result<Vec<IpNet>> {
         let mut addresses =
             BTreeSet::from([Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]);
         // A client on the primary connects to the virtual IP address from that same address.

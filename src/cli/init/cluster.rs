@@ -1,6 +1,7 @@
 //! `init --members` and `init --join`: configure one machine of a cluster.
 
 use super::access::Access;
+use super::adoption::Adoption;
 use super::backups::{self, BackupArguments};
 use super::invitation::Invitation;
 use super::machine::Machine;
@@ -18,6 +19,7 @@ use pgherd_agent::wire;
 use pgherd_node_config::{Source, environment};
 use pgherd_postgres::require_backup_support;
 use pgherd_types::{Result, bail, err};
+use serde_json::json;
 use std::io::ErrorKind;
 use std::net::{TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -50,6 +52,10 @@ pub struct ClusterArguments {
     /// live migration. Every failover after a power loss takes at least as long.
     #[arg(long, requires = "cluster", conflicts_with = "join", value_name = "SECONDS", value_parser = clap::value_parser!(u16).range(..=300))]
     tolerate_stalls: Option<u16>,
+    /// Make the PostgreSQL server that is running on this machine the first member. The cluster keeps
+    /// its parameters and access rules.
+    #[arg(long, requires = "cluster", conflicts_with_all = ["join", "from_backup", "database", "memory_mb", "bin_dir"])]
+    adopt: bool,
     /// Configure this machine from a join token, which is read from standard input.
     #[arg(long, group = "cluster")]
     join: bool,
@@ -176,6 +182,22 @@ fn new_cluster(
         site: arguments.site.clone(),
         ..this_machine(&plan, arguments.name.as_deref(), &host_name())?.clone()
     };
+    if arguments.adopt && !plan.is_first(&machine) {
+        bail!(
+            "the adopted server must be the first of --members",
+            hint = "list {} first",
+            machine.name
+        );
+    }
+    let adoption = arguments
+        .adopt
+        .then(|| Adoption::survey(plan.port, user))
+        .transpose()?;
+    adoption.iter().try_for_each(|it| it.extend(&mut plan))?;
+    let bin_dir = adoption
+        .as_ref()
+        .map(Adoption::bin_dir)
+        .or(arguments.bin_dir.as_deref());
     let generated = if plan.is_witness(&machine) {
         // A witness does not have the volumes of the database servers.
         let store_dir = arguments.resources.witness_dir(&user.home);
@@ -183,20 +205,37 @@ fn new_cluster(
     } else {
         let tuning = plan.resources.tuning(&user.home);
         Generated {
-            text: database_text(&mut plan, &machine, user, &tuning, arguments)?,
+            text: database_text(&mut plan, &machine, user, (&tuning, bin_dir), arguments)?,
             is_witness: false,
-            directories: plan.resources.directories(&user.home, None)?,
-            tuning: Some(tuning),
+            directories: match adoption {
+                Some(_) => Vec::from_iter(plan.resources.store_dir.clone()),
+                None => plan.resources.directories(&user.home, None)?,
+            },
+            tuning: plan.is_tuned().then_some(tuning),
         }
     };
     generated.install(file, user, &machine.name, &plan.scope)?;
+    if let Some(adoption) = adoption {
+        // Without the file, the command can be repeated.
+        adoption
+            .prepare(user)
+            .inspect_err(|_| drop(std::fs::remove_file(file)))?;
+    }
     print_summary(&plan, &machine);
+    print_token(plan, &machine, arguments);
+    Ok(())
+}
+
+fn print_token(mut plan: Plan, machine: &Machine, arguments: &ClusterArguments) {
+    if arguments.adopt {
+        // The token must never create an empty database in place of the adopted one.
+        plan.inherited_by_first = json!({"bootstrap": null});
+    }
     let others = plan.machines().filter(|other| other.name != machine.name);
     let others: Vec<_> = others.map(|other| other.name.clone()).collect();
     if !arguments.join && !others.is_empty() {
         Token::NewCluster(plan.into()).print(&others.join(" and "), machine.site.is_some());
     }
-    Ok(())
 }
 
 fn running_cluster(
@@ -208,6 +247,7 @@ fn running_cluster(
     invitation.machine.site.clone_from(&arguments.site);
     invitation.port = arguments.port.unwrap_or(invitation.port);
     invitation.resources = arguments.resources.or(&invitation.resources);
+    invitation.resources.data_dir = Some(invitation.resources.data_dir(&user.home));
     let Machine { name, host, .. } = &invitation.machine;
     if !arguments
         .name
@@ -291,11 +331,11 @@ fn database_text(
     plan: &mut Plan,
     machine: &Machine,
     user: &ServiceUser,
-    tuning: &Tuning,
+    (tuning, bin_dir): (&Tuning, Option<&Path>),
     arguments: &ClusterArguments,
 ) -> Result<String> {
     let generate = |plan: &Plan, major| -> Result<_> {
-        let installed = installed_postgres::find(arguments.bin_dir.as_deref(), major)?;
+        let installed = installed_postgres::find(bin_dir, major)?;
         Ok((
             installed.major,
             template::database(plan, machine, &user.home, &installed.bin_dir, tuning)?,
@@ -315,12 +355,15 @@ fn database_text(
     }
     let (_, text) = generate(plan, Some(major))?;
     plan.major = Some(major);
+    if arguments.adopt {
+        return Ok(text);
+    }
     let data_dir = settings.postgresql.data_dir;
     if !arguments.join && data_dir.join("PG_VERSION").exists() {
         bail!(
             "{} already contains a database, which would reject the new passwords",
             data_dir.display(),
-            hint = "restore its configuration file, or move the directory away"
+            hint = "add --adopt, restore its configuration file, or move the directory away"
         );
     }
     check_port(plan.port).map(|()| text)

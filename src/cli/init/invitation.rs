@@ -2,7 +2,7 @@
 //! a member, and so includes what was changed since `init`, such as a password or the CA.
 
 use super::machine::Machine;
-use super::resources::Resources;
+use super::resources::{Resources, has_debian_layout};
 use super::tuning::Tuning;
 use crate::cli::config_change::apply;
 use pgherd_node_config::NodeSettings;
@@ -41,6 +41,12 @@ impl Invitation {
             &mut configuration,
             &json!({"bootstrap": null, "tags": null, "postgresql": {"proxy_address": null}}),
         );
+        if has_debian_layout(settings) {
+            apply(
+                &mut configuration,
+                &json!({"postgresql": {"config_dir": null}}),
+            );
+        }
         if major.is_none() {
             configuration.retain(|key, _| WITNESS_KEYS.contains(&key.as_str()));
             if configuration
@@ -63,11 +69,7 @@ impl Invitation {
             machine,
             major,
             port: settings.postgresql.port,
-            resources: Resources {
-                data_dir: Some(settings.postgresql.data_dir.clone()),
-                store_dir: settings.dcs.managed().and_then(|it| it.data_dir.clone()),
-                memory_mb: Tuning::memory_mb_of(&settings.postgresql.default_parameters),
-            },
+            resources: Resources::of(settings),
             configuration,
         }
     }

@@ -52,6 +52,13 @@ pub struct Plan {
     pub application_password: String,
     #[serde(default)]
     pub resources: Resources,
+    /// Replaces keys in the files of all database servers with those of an adopted server or of a
+    /// source cluster. Null removes a key.
+    #[serde(default, skip_serializing_if = "Value::is_null")]
+    pub inherited: Value,
+    /// The same for the first server only.
+    #[serde(default, skip_serializing_if = "Value::is_null")]
+    pub inherited_by_first: Value,
     /// Known only on the machine that restores the backup.
     #[serde(skip)]
     pub source_parameters: BTreeMap<String, String>,
@@ -85,6 +92,8 @@ impl Plan {
             from_backup: None,
             managed_tls: true,
             shares_pg_hba: true,
+            inherited: Value::Null,
+            inherited_by_first: Value::Null,
             access: Access::default(),
             application_password: passwords::generate()?,
             resources: Resources::default(),
@@ -124,6 +133,18 @@ impl Plan {
 
     pub fn machines(&self) -> impl Iterator<Item = &Machine> {
         self.databases.iter().chain(&self.witness)
+    }
+
+    pub fn is_first(&self, machine: &Machine) -> bool {
+        self.databases
+            .first()
+            .is_some_and(|it| it.name == machine.name)
+    }
+
+    pub fn is_tuned(&self) -> bool {
+        self.inherited["postgresql"]
+            .get("default_parameters")
+            .is_none()
     }
 
     pub fn is_witness(&self, machine: &Machine) -> bool {

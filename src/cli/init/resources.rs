@@ -3,6 +3,9 @@
 use super::memory;
 use super::tuning::Tuning;
 use clap::Args;
+use pgherd_node_config::NodeSettings;
+use pgherd_postgres::cached_dynamic;
+use pgherd_postgres::server::control_data::has_signal_file;
 use pgherd_types::{Result, bail};
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -30,6 +33,17 @@ fn absolute(text: &str) -> io::Result<PathBuf> {
 }
 
 impl Resources {
+    /// Those of a member, as defaults for another machine. There, Debian's directories belong to the
+    /// cluster that the package has created.
+    pub fn of(settings: &NodeSettings) -> Self {
+        let section = &settings.postgresql;
+        Self {
+            data_dir: (!has_debian_layout(settings)).then(|| section.data_dir.clone()),
+            store_dir: settings.dcs.managed().and_then(|it| it.data_dir.clone()),
+            memory_mb: Tuning::memory_mb_of(&section.default_parameters),
+        }
+    }
+
     /// Completes these options with those of another machine, which may be larger.
     pub fn or(&self, shared: &Self) -> Self {
         Self {
@@ -86,6 +100,16 @@ impl Resources {
                 hint = "choose a new subdirectory with --data-dir"
             );
         }
+        if has_files(&data_dir)
+            && !has_signal_file(&data_dir)
+            && cached_dynamic(&data_dir).is_none()
+        {
+            bail!(
+                "{} contains a database of its own, such as the one that a package creates",
+                data_dir.display(),
+                hint = "choose a new directory with --data-dir"
+            );
+        }
         let mut directories = Vec::from_iter(self.store_dir.clone());
         // The agent could not create its state directory on a volume that belongs to root.
         let new_data_dir = self.data_dir.as_deref().filter(|it| !it.exists());
@@ -100,4 +124,13 @@ impl Resources {
 pub fn has_files(directory: &Path) -> bool {
     let mut entries = directory.read_dir().into_iter().flatten().flatten();
     entries.any(|it| it.file_name() != "lost+found")
+}
+
+pub fn has_debian_layout(settings: &NodeSettings) -> bool {
+    settings
+        .postgresql
+        .files
+        .config_dir
+        .as_ref()
+        .is_some_and(|it| it.starts_with("/etc/postgresql"))
 }

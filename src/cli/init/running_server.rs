@@ -86,6 +86,11 @@ impl Server {
         })
     }
 
+    /// The server on this machine's default Unix socket, with peer authentication.
+    pub fn local(port: u16) -> Result<Self> {
+        Self::from_dsn(Some(&format!("port={port}")))
+    }
+
     fn is_socket(&self) -> bool {
         self.host.is_empty() || self.host.starts_with('/')
     }
@@ -135,7 +140,7 @@ pub async fn survey(server: &Server) -> Result<Found> {
 }
 
 /// True if other members already determine the passwords.
-fn has_cluster(found: &Found) -> bool {
+pub fn has_cluster(found: &Found) -> bool {
     found.contains_key("managed") || found.contains_key("standby")
 }
 
@@ -262,7 +267,7 @@ pub fn config_dir(found: &Found) -> Option<&Path> {
 }
 
 /// An existing cluster keeps its role. Otherwise the role is new, so that no password changes.
-fn replication_role(found: &Found) -> Result<&str, &'static str> {
+pub fn replication_role(found: &Found) -> Result<&str, &'static str> {
     if let Some(role) = found.get("replication_role").filter(|_| has_cluster(found)) {
         return Ok(role);
     }
@@ -287,15 +292,20 @@ fn advertised_host<'a>(listen: &'a str, host_name: &'a str) -> &'a str {
 
 /// Returns the existing `pg_hba.conf` entries plus one for replication.
 fn pg_hba(file: &str, replication: &str, encryption: &str) -> Vec<String> {
-    let lines = file
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let lines = rules(file);
     let method = if encryption == "md5" {
         "md5"
     } else {
         "scram-sha-256"
     };
     let replication_line = format!("host replication {replication} all {method}");
-    lines.map(str::to_owned).chain([replication_line]).collect()
+    lines.chain([replication_line]).collect()
+}
+
+/// The lines of `pg_hba.conf` or `pg_ident.conf`, without comments.
+pub fn rules(file: &str) -> impl Iterator<Item = String> {
+    file.lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .map(str::to_owned)
 }

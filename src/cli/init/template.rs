@@ -3,7 +3,9 @@
 use super::machine::Machine;
 use super::plan::Plan;
 use super::tuning::Tuning;
-use pgherd_node_config::yaml_text::{block, flow};
+use crate::cli::config_change::apply;
+use pgherd_node_config::generated::rewrite;
+use pgherd_node_config::yaml_text::{block, flow, read};
 use pgherd_tls::PostgresCa;
 use pgherd_types::Result;
 use serde_json::{Value, json};
@@ -46,16 +48,12 @@ pub fn database(
         false => (String::new(), pg_hba),
     };
     // Without this section, a member can never create an empty database in place of the real one.
-    let bootstrap = match plan
-        .databases
-        .first()
-        .is_some_and(|it| it.name == machine.name)
-    {
+    let bootstrap = match plan.is_first(machine) {
         true => bootstrap(plan, machine, &shared),
         false => String::new(),
     };
 
-    Ok(format!(
+    let text = format!(
         r#"{common}{bootstrap}{backup}{virtual_ip}
 postgresql:
   listen: "*:{port}"
@@ -91,7 +89,16 @@ postgresql:
         pgpass = path(&home.join("pgherd.pgpass")),
         superuser_password = text(&plan.superuser_password),
         replication_password = text(&plan.replication_password),
-    ))
+    );
+    let mut tree = read("the template", &text)?
+        .as_object()
+        .cloned()
+        .unwrap_or_default();
+    apply(&mut tree, &plan.inherited);
+    if plan.is_first(machine) {
+        apply(&mut tree, &plan.inherited_by_first);
+    }
+    Ok(rewrite(&text, &tree.into()))
 }
 
 fn application(plan: &Plan) -> Option<String> {
