@@ -11,6 +11,7 @@ mod machine;
 mod memory;
 mod passwords;
 mod plan;
+mod repetition;
 mod replication;
 mod resources;
 mod running_server;
@@ -36,7 +37,7 @@ use std::process::ExitCode;
 
 #[derive(Args)]
 pub struct InitArguments {
-    /// Configuration file to create; it must not exist [default: /etc/pgherd/pgherd.yml with
+    /// Configuration file to create; it is never overwritten [default: /etc/pgherd/pgherd.yml with
     /// --members or --join, otherwise standard output].
     #[arg(value_name = "FILE")]
     pub file: Option<PathBuf>,

@@ -11,15 +11,17 @@ use super::resources::Resources;
 use super::service_user::{ServiceUser, is_sample};
 use super::token::Token;
 use super::tuning::Tuning;
-use super::{host_name, template};
+use super::{host_name, repetition, template};
 use crate::cli::config_file::OF_AGENT;
 use crate::cli::installed_postgres;
 use clap::{ArgGroup, Args};
 use pgherd_agent::wire;
-use pgherd_node_config::{Source, environment};
+use pgherd_node_config::generated::GeneratedFile;
+use pgherd_node_config::rotation::set;
+use pgherd_node_config::{Source, environment, yaml_text};
 use pgherd_postgres::require_backup_support;
-use pgherd_types::{Result, bail, err};
-use serde_json::json;
+use pgherd_types::{Result, ResultExt, bail, err};
+use serde_json::{Value, json};
 use std::io::ErrorKind;
 use std::net::{TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -59,6 +61,10 @@ pub struct ClusterArguments {
     /// Configure this machine from a join token, which is read from standard input.
     #[arg(long, group = "cluster")]
     join: bool,
+    /// Replace the secrets in the existing file with those of the join token, after this machine has
+    /// missed a rotation.
+    #[arg(long, requires = "cluster", conflicts_with = "members")]
+    update_secrets: bool,
     /// Which of the listed machines this is [default: the one with this host's name or address].
     #[arg(long, requires = "cluster", value_name = "NAME")]
     name: Option<String>,
@@ -88,6 +94,23 @@ fn site_name(text: &str) -> Result<String> {
 impl ClusterArguments {
     pub fn is_requested(&self) -> bool {
         self.join || !self.members.is_empty()
+    }
+
+    /// Applies the options for this machine, and returns it.
+    fn adapt_plan(&self, plan: &mut Plan) -> Result<Machine> {
+        plan.port = self.port.unwrap_or(plan.port);
+        plan.resources = self.resources.or(&plan.resources);
+        Ok(Machine {
+            site: self.site.clone(),
+            ..this_machine(plan, self.name.as_deref(), &host_name())?.clone()
+        })
+    }
+
+    fn adapt_invitation(&self, invitation: &mut Invitation, user: &ServiceUser) {
+        invitation.machine.site.clone_from(&self.site);
+        invitation.port = self.port.unwrap_or(invitation.port);
+        invitation.resources = self.resources.or(&invitation.resources);
+        invitation.resources.data_dir = Some(invitation.resources.data_dir(&user.home));
     }
 }
 
@@ -141,15 +164,105 @@ impl Generated {
 /// The file is written only after all checks have passed.
 pub fn init(file: Option<&Path>, arguments: &ClusterArguments) -> Result<()> {
     let file = file.unwrap_or_else(|| Path::new(OF_AGENT));
-    check_target(file)?;
+    let existing = GeneratedFile::open(file).ok().flatten();
+    if existing.is_none() {
+        check_target(file)?;
+    }
     let user = ServiceUser::find()?;
-    match arguments.join.then(Token::read).transpose()? {
-        None => new_cluster(new_plan(arguments)?, file, &user, arguments),
-        Some(Token::NewCluster(plan)) => new_cluster(*plan, file, &user, arguments),
-        Some(Token::RunningCluster(invitation)) => {
+    let token = match arguments.join {
+        true => Token::read()?,
+        false => Token::NewCluster(new_plan(arguments)?.into()),
+    };
+    match (existing, token) {
+        (Some(existing), token) => repeat(existing, token, &user, arguments)
+            .with_context(|| format!("{} already exists", file.display())),
+        (None, Token::NewCluster(plan)) => new_cluster(*plan, file, &user, arguments),
+        (None, Token::RunningCluster(invitation)) => {
             running_cluster(*invitation, file, &user, arguments)
         }
     }
+}
+
+/// Skips the checks of the machine, on which the cluster may be running.
+fn repeat(
+    existing: GeneratedFile,
+    token: Token,
+    user: &ServiceUser,
+    arguments: &ClusterArguments,
+) -> Result<()> {
+    let own_bin_dir = existing.tree["postgresql"]["bin_dir"]
+        .as_str()
+        .unwrap_or_default();
+    let bin_dir = arguments
+        .bin_dir
+        .clone()
+        .unwrap_or_else(|| own_bin_dir.into());
+    let (home, witness_dir) = (&user.home, arguments.resources.witness_dir(&user.home));
+    let (text, planned) = match token {
+        Token::NewCluster(mut plan) => {
+            let machine = arguments.adapt_plan(&mut plan)?;
+            if !arguments.join {
+                repetition::restore(&mut plan, &existing.tree, arguments.adopt);
+            }
+            let text = match plan.is_witness(&machine) {
+                true => template::witness(&plan, &machine, &witness_dir),
+                false => template::database(
+                    &plan,
+                    &machine,
+                    home,
+                    &bin_dir,
+                    &plan.resources.tuning(home),
+                )?,
+            };
+            (text, Some((*plan, machine)))
+        }
+        Token::RunningCluster(mut invitation) => {
+            arguments.adapt_invitation(&mut invitation, user);
+            match invitation.major {
+                Some(_) => (
+                    invitation.database(&bin_dir, &invitation.resources.tuning(home)),
+                    None,
+                ),
+                None => (invitation.witness(&witness_dir), None),
+            }
+        }
+    };
+    let mut generated = yaml_text::read("the template", &text)?;
+    if arguments.update_secrets {
+        if planned
+            .as_ref()
+            .is_some_and(|(plan, _)| !plan.is_standby_cluster())
+        {
+            bail!(
+                "this is the token with which the cluster was created",
+                hint = "print a current one with pgherd join-token"
+            );
+        }
+        return repetition::update_secrets(existing, &generated, planned.is_some());
+    }
+    if planned.is_none() {
+        // The voters may have changed since the first token.
+        set(&mut generated, "store.members", Value::Null);
+    }
+    if let Some(key) = repetition::difference(
+        &existing.tree,
+        generated,
+        arguments.resources.memory_mb.is_some(),
+    ) {
+        bail!(
+            "its {key} differs",
+            hint = "after a missed rotation, add --update-secrets; if no cluster uses the file, remove it"
+        );
+    }
+    eprintln!("The configuration file already has these options, and is unchanged.");
+    // A witness lacks the passwords for the token.
+    if let Some((mut plan, machine)) = planned.filter(|(plan, machine)| !plan.is_witness(machine)) {
+        plan.major = installed_postgres::find(Some(&bin_dir), None)
+            .ok()
+            .map(|it| it.major);
+        print_token(plan, &machine, arguments);
+    }
+    Ok(())
 }
 
 fn new_plan(arguments: &ClusterArguments) -> Result<Plan> {
@@ -176,12 +289,7 @@ fn new_cluster(
     user: &ServiceUser,
     arguments: &ClusterArguments,
 ) -> Result<()> {
-    plan.port = arguments.port.unwrap_or(plan.port);
-    plan.resources = arguments.resources.or(&plan.resources);
-    let machine = Machine {
-        site: arguments.site.clone(),
-        ..this_machine(&plan, arguments.name.as_deref(), &host_name())?.clone()
-    };
+    let machine = arguments.adapt_plan(&mut plan)?;
     if arguments.adopt && !plan.is_first(&machine) {
         bail!(
             "the adopted server must be the first of --members",
@@ -244,10 +352,7 @@ fn running_cluster(
     user: &ServiceUser,
     arguments: &ClusterArguments,
 ) -> Result<()> {
-    invitation.machine.site.clone_from(&arguments.site);
-    invitation.port = arguments.port.unwrap_or(invitation.port);
-    invitation.resources = arguments.resources.or(&invitation.resources);
-    invitation.resources.data_dir = Some(invitation.resources.data_dir(&user.home));
+    arguments.adapt_invitation(&mut invitation, user);
     let Machine { name, host, .. } = &invitation.machine;
     if !arguments
         .name

@@ -141,6 +141,10 @@ impl Plan {
             .is_some_and(|it| it.name == machine.name)
     }
 
+    pub fn is_standby_cluster(&self) -> bool {
+        self.inherited_by_first["bootstrap"]["dcs"]["standby_cluster"].is_object()
+    }
+
     pub fn is_tuned(&self) -> bool {
         self.inherited["postgresql"]
             .get("default_parameters")

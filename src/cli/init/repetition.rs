@@ -1,0 +1,115 @@
+//! `init` on a machine that already has a generated file.
+
+use super::plan::Plan;
+use pgherd_node_config::generated::GeneratedFile;
+use pgherd_node_config::rotation::{CA_CERTIFICATE, SECTION, SharedSecret, get, set};
+use pgherd_types::{Result, bail};
+use serde_json::{Value, json};
+
+/// Keys that depend on the time or the release of the first run, or that later commands change.
+const NOT_COMPARED: [&str; 6] = [
+    "bootstrap.dcs.analyze_after_promotion",
+    "bootstrap.dcs.failover_consumer_slots",
+    "bootstrap.dcs.postgresql.parameters",
+    "bootstrap.initdb",
+    "postgresql.default_parameters",
+    SECTION,
+];
+
+/// Gives a new plan the secrets and roles of the first run, so that it yields the same token.
+pub fn restore(plan: &mut Plan, existing: &Value, is_adopted: bool) {
+    for (secret, field) in [
+        (SharedSecret::Store, &mut plan.secret),
+        (SharedSecret::Restapi, &mut plan.api_password),
+        (SharedSecret::Superuser, &mut plan.superuser_password),
+        (SharedSecret::Replication, &mut plan.replication_password),
+        (SharedSecret::Application, &mut plan.application_password),
+        (SharedSecret::Ca, plan.ca_key.get_or_insert_default()),
+    ] {
+        if let Some(Value::String(value)) = secret.values(existing).into_iter().next() {
+            *field = value;
+        }
+    }
+    let section = &existing["postgresql"];
+    plan.shares_pg_hba = section["pg_hba"].is_null();
+    if is_adopted {
+        plan.inherited = json!({"postgresql": {"authentication": section["authentication"], "default_parameters": null}});
+        plan.inherited_by_first = json!({"postgresql": {"data_dir": section["data_dir"]}, "bootstrap": {"dcs": {"postgresql": null}}});
+    }
+}
+
+/// The first generated key that has another value in the existing file. Keys that an operator has
+/// added do not matter, and neither do secrets that have been rotated since.
+pub fn difference(existing: &Value, mut generated: Value, compares_memory: bool) -> Option<String> {
+    const MEMORY: &str = "postgresql.default_parameters.shared_buffers";
+    if compares_memory && get(existing, MEMORY) != get(&generated, MEMORY) {
+        return Some(MEMORY.to_owned());
+    }
+    let is_rotated = !existing[SECTION].is_null();
+    let secrets = keys(|_| is_rotated);
+    for key in NOT_COMPARED
+        .into_iter()
+        .chain(secrets)
+        .chain([CA_CERTIFICATE])
+    {
+        set(&mut generated, key, Value::Null);
+    }
+    first_difference(existing, &generated).map(|path| path.join("."))
+}
+
+fn first_difference<'a>(existing: &Value, generated: &'a Value) -> Option<Vec<&'a str>> {
+    match generated {
+        Value::Object(map) => map.iter().find_map(|(key, value)| {
+            Some([vec![key.as_str()], first_difference(&existing[key], value)?].concat())
+        }),
+        _ => (existing != generated).then(Vec::new),
+    }
+}
+
+/// `--update-secrets`. A standby cluster shares only the secrets of the database with its source.
+pub fn update_secrets(
+    mut file: GeneratedFile,
+    generated: &Value,
+    is_standby_cluster: bool,
+) -> Result<()> {
+    if let Some(key) = ["scope", "name"]
+        .into_iter()
+        .find(|it| file.tree[it] != generated[it])
+    {
+        bail!(
+            "the join token has another {key} than the existing file",
+            hint = "print a token for this machine"
+        );
+    }
+    let of_cluster = ["store.members", SECTION]
+        .into_iter()
+        .filter(|_| !is_standby_cluster);
+    for key in keys(|it| it.belongs_to_database() || !is_standby_cluster)
+        .chain(of_cluster)
+        .chain([CA_CERTIFICATE])
+    {
+        set(&mut file.tree, key, get(generated, key).clone());
+    }
+    file.save()?;
+    let verb = if is_standby_cluster {
+        "reload"
+    } else {
+        "restart"
+    };
+    let suffix = if generated["postgresql"].is_null() {
+        "-witness"
+    } else {
+        ""
+    };
+    eprintln!(
+        "Updated the secrets. Apply them with:\n\n    sudo systemctl {verb} pgherd{suffix}\n"
+    );
+    Ok(())
+}
+
+fn keys(is_wanted: impl Fn(&SharedSecret) -> bool) -> impl Iterator<Item = &'static str> {
+    SharedSecret::ALL
+        .into_iter()
+        .filter(is_wanted)
+        .flat_map(|it| [it.key()].into_iter().chain(it.others_key()))
+}
