@@ -95,7 +95,7 @@ enum Command {
     Doctor(NodeArguments<doctor::DoctorArguments>),
     /// Generate a configuration file for a new cluster, or for a running PostgreSQL server.
     Init(NodeArguments<init::InitArguments>),
-    /// Print the join token for a further member of this cluster, or for a replacement.
+    /// Print the join token for a further member, a replacement, or a standby cluster.
     JoinToken(NodeArguments<init::join_token::JoinTokenArguments>),
     /// Print the directories that a configuration file uses.
     #[command(hide = true)]

@@ -40,6 +40,13 @@ pub enum Stop {
 }
 
 impl Stop {
+    pub fn into_error(self) -> Error {
+        match self {
+            Self::Error(cause) | Self::Usage(cause) => cause,
+            Self::Aborted | Self::OutputClosed => Error::from("the command was interrupted"),
+        }
+    }
+
     pub fn error(text: impl Into<Error>) -> Self {
         Self::Error(text.into())
     }

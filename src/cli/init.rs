@@ -16,6 +16,8 @@ mod replication;
 mod resources;
 mod running_server;
 mod service_user;
+mod source_cluster;
+mod standby_plan;
 mod template;
 mod token;
 mod tuning;

@@ -145,21 +145,6 @@ fn source_address(destination: IpAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
-/// True if replication is limited to networks that contain none of these addresses.
-pub fn excludes_replication(pg_hba: &[String], addresses: &[IpAddr]) -> bool {
-    let excludes = |line: &String| match line.split_whitespace().collect::<Vec<_>>()[..] {
-        [kind, databases, _, source, ..]
-            if kind.starts_with("host") && databases.contains("replication") =>
-        {
-            let network = source.parse::<IpNet>();
-            Some(network.is_ok_and(|network| !addresses.iter().any(|it| network.contains(it))))
-        }
-        _ => None,
-    };
-    let mut rules = pg_hba.iter().filter_map(excludes).peekable();
-    rules.peek().is_some() && rules.all(|is_excluded| is_excluded)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

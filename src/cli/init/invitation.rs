@@ -74,6 +74,14 @@ impl Invitation {
         }
     }
 
+    pub fn with_tags(mut self, tags: &[(String, Value)]) -> Self {
+        if !tags.is_empty() {
+            self.configuration
+                .insert("tags".to_owned(), tags.iter().cloned().collect());
+        }
+        self
+    }
+
     pub fn witness(&self, store_dir: &Path) -> String {
         self.render(&json!({"store": {"data_dir": store_dir}}))
     }
