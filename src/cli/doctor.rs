@@ -1,5 +1,8 @@
 //! `doctor`: diagnoses problems on this node and in its cluster, and suggests remedies.
 
+mod bundle;
+mod redaction;
+
 use super::run::is_for_witness;
 use super::{check, fail};
 use crate::doctor::{Diagnosis, Report, diagnose, diagnose_witness, is_running_as_witness};
@@ -17,6 +20,9 @@ pub struct DoctorArguments {
     /// Output format.
     #[arg(short, long, value_enum, default_value = "pretty")]
     format: Format,
+    /// Also write a tar archive for a bug report, without passwords and keys.
+    #[arg(long, value_name = "ARCHIVE", num_args = 0..=1, default_missing_value = "pgherd-report.tar")]
+    bundle: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -31,6 +37,15 @@ enum Format {
 pub fn doctor(file: &Path, arguments: &DoctorArguments) -> ExitCode {
     let mut report = Report::default();
     let loaded = actix_rt::System::new().block_on(examine(file, &mut report));
+    if let Some(target) = &arguments.bundle {
+        match actix_rt::System::new().block_on(bundle::write(target, file, &json!(report))) {
+            Ok(()) => eprintln!(
+                "Wrote {}. It contains names and addresses, so review it before you share it.",
+                target.display()
+            ),
+            Err(error) => return fail(error),
+        }
+    }
     if let (Err(error), Format::Pretty) = (loaded, arguments.format) {
         return fail(error);
     }
