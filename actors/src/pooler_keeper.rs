@@ -250,6 +250,7 @@ impl Work {
                 (index, sender.clone()),
                 DeadConnections::new(pooler, &self.program, &self.state_dir),
                 may_be_paused,
+                &self.state_dir,
             );
             task::spawn(task.run());
         }

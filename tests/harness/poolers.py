@@ -39,10 +39,16 @@ def haproxy_primaries(host: Host, nodes: Sequence[Node]) -> list[Node]:
     return [node for number, node in enumerate(nodes, 1) if f"pg{number}" in up]
 
 
-def start_pgbouncer(node: Node, passwords: dict[str, str]) -> Process:
-    """All files are in the node's directory, where `databases.ini` must exist."""
+def pgbouncer_sample(node: Node, tls: bool = False) -> str:
+    """The sample configuration, with its files in the node's directory."""
     text = (REPOSITORY / "config/pgbouncer.ini").read_text()
-    (node.home / "pgbouncer.ini").write_text(re.sub(r"/etc/pgbouncer|/var/(run|log)/postgresql", str(node.home), text))
+    text = text.replace("/etc/pgbouncer/tls", str(node.store_dir.parent)) if tls else re.sub(r"(?m)^\w+_tls_.*", "", text)
+    return re.sub(r"/etc/pgbouncer|/var/(run|log)/postgresql", str(node.home), text)
+
+
+def start_pgbouncer(node: Node, passwords: dict[str, str], tls: bool = False) -> Process:
+    """All files are in the node's directory, where `databases.ini` must exist."""
+    (node.home / "pgbouncer.ini").write_text(pgbouncer_sample(node, tls))
     (node.home / "userlist.txt").write_text("".join(f'"{user}" "{password}"\n' for user, password in (passwords | {_ADMIN: _ADMIN_PASSWORD}).items()))
     # Left behind by a PgBouncer that was killed.
     (node.home / "pgbouncer.pid").unlink(missing_ok=True)

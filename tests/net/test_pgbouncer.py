@@ -13,6 +13,7 @@ from harness.network import Network
 from harness.network_cluster import NetworkCluster
 from harness.node import Node
 from harness.paths import REPOSITORY
+from harness.poolers import pgbouncer_sample
 from harness.processes import spawn, unprivileged
 from harness.products import Product
 from harness.wait import wait_until
@@ -39,8 +40,7 @@ class PooledCluster(NetworkCluster):
 
 def start_pgbouncer(node: Node, keepalives: bool):
     """Runs the sample configuration, with its files in the node's directory."""
-    text = (REPOSITORY / "config/pgbouncer.ini").read_text()
-    text = re.sub(r"/etc/pgbouncer|/var/(run|log)/postgresql", str(node.home), text)
+    text = pgbouncer_sample(node)
     if not keepalives:
         text, removed = re.subn(r"^tcp_.*", "", text, flags=re.MULTILINE)
         assert removed

@@ -93,31 +93,31 @@ def test_clients_verify_each_primary(cluster: TlsCluster, primary: Node) -> None
         wait_until("the virtual IP has moved", lambda: leader.scalar("SELECT NOT pg_is_in_recovery()", host=routes[0]))
         assert [cluster.psql(f"{conninfo} host={hosts}") for hosts in routes] == ["t", "t"]
         assert leader.scalar(USES_TLS, sslmode="disable") is False
-        assert primary.scalar(f"{USES_TLS} AND NOT pg_is_in_recovery()", port=PGBOUNCER_PORT)
+        assert primary.scalar(f"{USES_TLS} AND NOT pg_is_in_recovery()", port=PGBOUNCER_PORT, sslmode="verify-full", sslrootcert=str(ca))
         assert primary.scalar(f"{USES_TLS} AND inet_server_addr() = '{routes[0]}'", port=PGBOUNCER_PORT, dbname="virtual_ip")
         with connected([JdbcClient(hosts, f"{jdbc_url(hosts)}&sslmode=verify-full&sslrootcert={ca}") for hosts in routes], "primary"):
             pass
 
     wait_until("the databases file is written", (primary.home / "databases.ini").exists)
-    with start_pgbouncer(primary, {"postgres": PASSWORD}) as pgbouncer:
+    with start_pgbouncer(primary, {"postgres": PASSWORD}, tls=True) as pgbouncer:
         try:
             console = f"{PGBOUNCER_CONSOLE} host={primary.address} dbname=pgbouncer"
             with wait_until("PgBouncer listens", lambda: psycopg.connect(console, autocommit=True)) as session:
                 with (primary.home / "pgbouncer.ini").open("a") as file:
-                    file.write(f"server_tls_sslmode = verify-full\nserver_tls_ca_file = {ca}\n")
                     # A connection to the former primary must not outlive its address.
                     file.write(f"server_lifetime = 0\n[databases]\nvirtual_ip = host={routes[0]} dbname=postgres\n")
                 session.execute("RELOAD")
             check_clients(primary)
             switch_over(cluster, primary)
             check_clients(cluster.wait_healthy())
+
+            by_name = f"{conninfo} host=db.example hostaddr={primary.address} target_session_attrs=any"
+            assert "does not match host name" in cluster.psql(by_name)
+            cluster.reload(primary, extra_hosts=["db.example"])
+            wait_until("the certificate has the new name", lambda: cluster.psql(by_name) == "t")
+            wait_until("PgBouncer has the new certificate", lambda: cluster.psql(f"{by_name} port={PGBOUNCER_PORT}") == "t")
         finally:
             pgbouncer.kill()
-
-    by_name = f"{conninfo} host=db.example hostaddr={primary.address} target_session_attrs=any"
-    assert "does not match host name" in cluster.psql(by_name)
-    cluster.reload(primary, extra_hosts=["db.example"])
-    wait_until("the certificate has the new name", lambda: cluster.psql(by_name) == "t")
 
 
 def test_rotation_and_a_member_with_another_ca(cluster: TlsCluster, primary: Node, pgherd: Product) -> None:

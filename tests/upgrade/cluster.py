@@ -18,6 +18,7 @@ from harness.config import PASSWORD, Config
 from harness.host import LOOPBACK, free_port
 from harness.node import Node
 from harness.paths import REPOSITORY
+from harness.poolers import pgbouncer_sample
 from harness.processes import Argument, Process, chown_to_postgres, find_processes, kill_all, spawn, unprivileged
 from harness.products import Product
 from harness.wait import wait_until
@@ -95,8 +96,7 @@ class UpgradeNode(Node):
             self._start_pgbouncer()
 
     def _start_pgbouncer(self) -> None:
-        text = (REPOSITORY / "config/pgbouncer.ini").read_text()
-        text = re.sub(r"/etc/pgbouncer|/var/(run|log)/postgresql", str(self.home), text)
+        text = pgbouncer_sample(self)
         text = text.replace("listen_addr = *", f"listen_addr = {self.address}").replace("listen_port = 6432", f"listen_port = {self.pgbouncer_port}")
         (self.home / "pgbouncer.ini").write_text(text)
         (self.home / "userlist.txt").write_text(f'"postgres" "{PASSWORD}"\n"pgherd" "console"\n')

@@ -9,6 +9,7 @@ use pgherd_clock::{Stopwatch, boottime, left_until};
 use pgherd_pgbouncer::{Console, Database, PgbouncerOptions, Pooler, has_ended};
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Error, Instant, PauseId, PoolerTarget, Result, err, log_warning};
+use std::path::Path;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
@@ -93,9 +94,10 @@ impl ConsoleTask {
         updates: (usize, mpsc::UnboundedSender<(usize, Update)>),
         dead_connections: DeadConnections,
         may_be_paused: bool,
+        state_dir: &Path,
     ) -> Self {
         Self {
-            routing: Routing::new(pooler.clone(), options),
+            routing: Routing::new(pooler.clone(), options, state_dir),
             pooler,
             databases: options.scopes(),
             dead_connections,
@@ -377,10 +379,14 @@ impl ConsoleTask {
     /// Returns the delay until the next check. A new goal interrupts the check, so that a hung
     /// PgBouncer does not delay the report on a pause.
     async fn check_if_due(&mut self, goal: &Goal) -> Duration {
-        if boottime() < self.check_at {
-            return left_until(self.check_at);
-        }
         let mut goals = self.goals.clone();
+        if boottime() < self.check_at {
+            // The next check reports a PgBouncer that does not respond.
+            return tokio::select! {
+                _ = self.routing.reload_certificates() => left_until(self.check_at).min(RECHECK_INTERVAL),
+                _ = goals.changed() => Duration::ZERO,
+            };
+        }
         let checked = tokio::select! {
             checked = self.check(goal) => checked,
             _ = goals.changed() => return Duration::ZERO,

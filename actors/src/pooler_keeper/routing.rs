@@ -3,9 +3,12 @@
 use pgherd_clock::Stopwatch;
 use pgherd_log_once::LogOnce;
 use pgherd_pgbouncer::{Console, Database, PgbouncerOptions, Pooler, WILDCARD};
+use pgherd_process::task::spawn_blocking;
 use pgherd_sql_client::error::SqlError;
-use pgherd_types::{Error, PoolerTarget, err, log_warning};
-use std::time::Duration;
+use pgherd_state_file::names;
+use pgherd_types::{Error, PoolerTarget, Result, err, log_warning};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 use tokio::time::sleep;
 
 /// How long another member may take to write the file that this PgBouncer reads.
@@ -19,15 +22,20 @@ pub(super) struct Routing {
     /// This PgBouncer includes the databases file that pgherd writes.
     pub reads_file: bool,
     reload_failure: LogOnce,
+    state_dir: PathBuf,
+    /// When the certificate files that PgBouncer may use were written, as of its last reload.
+    certificates: [Option<SystemTime>; 2],
 }
 
 impl Routing {
-    pub fn new(pooler: Pooler, options: &PgbouncerOptions) -> Self {
+    pub fn new(pooler: Pooler, options: &PgbouncerOptions, state_dir: &Path) -> Self {
         Self {
             pooler,
             names: options.databases.keys().cloned().collect(),
             reads_file: options.databases_file.is_some(),
             reload_failure: LogOnce::default(),
+            state_dir: state_dir.to_owned(),
+            certificates: [None; 2],
         }
     }
 
@@ -79,6 +87,21 @@ impl Routing {
             .filter(|it| is_managed(it) && is_at(it, target))
             .map(|it| it.name)
             .collect())
+    }
+
+    /// PgBouncer reads its certificates only at a reload.
+    pub async fn reload_certificates(&mut self) -> Result<(), SqlError> {
+        if !self.reads_file {
+            return Ok(());
+        }
+        let paths = [names::TLS_CA, names::TLS_IDENTITY].map(|it| self.state_dir.join(it));
+        let read = move || paths.map(|it| it.metadata().ok()?.modified().ok());
+        let written = spawn_blocking(read).await.unwrap_or(self.certificates);
+        if written != self.certificates {
+            self.reload(&Console::open(&self.pooler).await?).await?;
+            self.certificates = written;
+        }
+        Ok(())
     }
 
     /// Reloads until PgBouncer points at the new leader, because it may read a file that another
