@@ -24,7 +24,7 @@ groups:
           remedy: "Stop the primary that `pgherd list` does not show as the leader, and preserve its data directory."
 
       - alert: PgherdAgentDown
-        expr: up{job="pgherd"} == 0
+        expr: up{job="pgherd"} == 0 unless on (instance) last_over_time(pgherd_drained[7d]) == 1
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -35,6 +35,7 @@ groups:
         expr: |
           patroni_postgres_running == 0 and on (scope, name) patroni_is_paused == 0
             unless on (scope, name) pgherd_upgrade_planned_stop == 1
+            unless on (scope, name) pgherd_drained == 1
         for: 2m
         labels: {severity: warning}
         annotations:

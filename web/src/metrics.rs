@@ -24,6 +24,11 @@ pub fn text(
     let mut page = Page::new(&status.scope, status.name.as_str());
     compatible::put(&mut page, status, now);
     own::put(&mut page, status, now);
+    page.flag(
+        "pgherd_drained",
+        "Value is 1 while this member is drained or removed.",
+        status.tags.is_drained(),
+    );
     upgrade::put(&mut page, status);
     backup::put(&mut page, status);
     conditions::put(&mut page, &status.conditions);
