@@ -70,6 +70,8 @@ const SENTENCES = {
   "operation.failed": (d) => `Operation failed: ${d.operation}: ${d.why}`,
   "restart.pending": (d) => `PostgreSQL needs a restart for ${listed(d.settings)}`,
   "restart.scheduled": (d) => d.at ? `A restart of PostgreSQL is scheduled for ${d.at}` : "No restart is scheduled",
+  "member.change": (d) => `Member change (${d.action} ${d.member}): ${d.error ?? d.phase}`,
+  "rotation.phase": (d) => `Rotation of the secrets (${d.phase}): ${d.error ?? d.result}`,
   "restart.rolling.step": (d) => `Rolling restart: step ${d.step} of ${d.steps}, restarting ${d.member}`,
   "restart.rolling.ended": (d) => d.result === "done" ? "The rolling restart is complete"
     : d.error ? `The rolling restart has stopped at ${d.error}` : "The rolling restart was aborted",

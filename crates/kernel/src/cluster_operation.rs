@@ -38,6 +38,8 @@ mod upgrade_state;
 mod upgrade_tasks;
 
 #[cfg(test)]
+mod member_tests;
+#[cfg(test)]
 mod restore_tests;
 #[cfg(test)]
 mod tests;

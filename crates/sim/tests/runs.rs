@@ -67,6 +67,14 @@ mod explore_sample {
     }
 
     #[test]
+    fn member_changes_survive_a_fault_at_every_step() {
+        let summary = explore(1..201, 3, Setup::with_member_change);
+        assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+        let hit = ["running", "done"].map(|it| format!("fault at:Member({it:?})"));
+        assert_eq!(summary.missing(hit), [""; 0]);
+    }
+
+    #[test]
     fn cluster_operations_survive_a_fault_at_every_step() {
         let summary = explore(1..401, 3, Setup::with_operation);
         assert!(summary.failures.is_empty(), "{:#?}", summary.failures);

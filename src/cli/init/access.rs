@@ -155,7 +155,9 @@ mod tests {
             let lines = access
                 .pg_hba(&[Machine::parse("a=127.0.2.1").unwrap()])
                 .unwrap();
-            excludes_replication(&lines, &[address.parse().unwrap()])
+            let mut options = pgherd_postgres::PostgresOptions::new("a".into(), "", "".as_ref());
+            (options.pg_hba, options.replication.username) = (lines, Some("replicator".to_owned()));
+            !pgherd_postgres::admits_member(&options, "{}", address)
         };
         let mut access = Access::default();
         assert!(!is_excluded(&access, "127.0.2.2"));

@@ -233,6 +233,7 @@ impl World {
             {
                 Moment::End(RestartPhase::Aborted)
             }
+            (OperationRequest::Member { .. }, ..) => Moment::Member("done"),
             (OperationRequest::RollingRestart { .. }, ..) => Moment::End(RestartPhase::Done),
             (_, Some(OperationRequest::End(OperationKind::Upgrade, Ending::Abort)), _)
                 if run.was_ended =>

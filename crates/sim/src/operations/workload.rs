@@ -5,8 +5,8 @@ use crate::rng::Rng;
 use crate::scenario::{Setup, recovery_period};
 use pgherd_types::Ending::{Abort, Confirm, Revert};
 use pgherd_types::{
-    Keep, OperationKind, OperationRequest, RestartPhase, RestorePhase, SyncMode, UpgradePhase,
-    UpgradeStep, UpgradeTask,
+    Keep, Machines, MemberAction, MemberName, OperationKind, OperationRequest, RestartPhase,
+    RestorePhase, SyncMode, UpgradePhase, UpgradeStep, UpgradeTask,
 };
 
 pub const NEW_VERSION: u32 = 18;
@@ -218,6 +218,38 @@ impl Setup {
         setup.operation = Some(workload);
         setup
     }
+
+    /// Draws the drain or removal of a member, which is readmitted afterwards.
+    pub fn with_member_change(seed: u64) -> Self {
+        let rng = &mut Rng::new(seed ^ 0x4D45_4D42);
+        let mut setup = Self::with_operation(seed);
+        setup.nodes = setup.nodes.max(3);
+        let member = MemberName(format!("n{}", rng.pick(&[1, 2, 3])));
+        let request = |action| OperationRequest::Member {
+            member: member.clone(),
+            action,
+            allow_degraded: false,
+            machines: Machines::default(),
+        };
+        let action = if rng.permille(700) {
+            MemberAction::Remove
+        } else {
+            MemberAction::Drain
+        };
+        let moments = ["running", "done"].map(Moment::Member);
+        let readmission = Ending {
+            moment: moments[0],
+            delay_ms: 20_000,
+            request: request(MemberAction::Undrain),
+        };
+        let mut workload = Workload::new(request(action), Some(readmission));
+        workload.earliest_at = 21_000;
+        if setup.random_failures {
+            workload.triggers = triggers(rng, &moments, setup.settings.ttl.as_millis() as u64);
+        }
+        setup.operation = Some(workload);
+        setup
+    }
 }
 
 impl Workload {
@@ -317,7 +349,7 @@ pub(super) fn triggers(rng: &mut Rng, moments: &[Moment], ttl_ms: u64) -> Vec<Tr
     for _ in 0..rng.pick(&[1, 1, 2, 3]) {
         let moment = moments[position];
         let delay_max_ms = match moment {
-            Moment::Member(_) => 2000,
+            Moment::Member(_) => rng.pick(&[20, 200, 2000]),
             Moment::SystemChangeSent => rng.pick(&[0, 4]),
             Moment::Work(work) => work.duration_max_ms() / 2,
             Moment::Step(_) | Moment::End(_) | Moment::Phase(_) | Moment::Restore(_) => {

@@ -1,0 +1,123 @@
+use super::request::plan;
+use crate::testing::*;
+use alloc::sync::Arc;
+use pgherd_types::Result;
+use pgherd_types::*;
+
+/// The primary a with two streaming standbys.
+fn healthy() -> Case {
+    primary().with_cluster(|cluster| {
+        for member in cluster.members.values_mut() {
+            (member.doc.runs_operations, member.doc.reads_records) = (true, true);
+            member.doc.replication_state = Some("streaming".into());
+        }
+    })
+}
+
+/// A voter in upper case is down.
+fn request(
+    case: &Case,
+    action: MemberAction,
+    member: &str,
+    voters: &str,
+    allow_degraded: bool,
+) -> Result<ClusterOperation> {
+    let voters = voters
+        .chars()
+        .map(|it| (MemberName(it.to_lowercase().collect()), it.is_lowercase()))
+        .collect();
+    let machines = Machines {
+        voters,
+        ..Machines::default()
+    };
+    let request = OperationRequest::Member {
+        member: member.into(),
+        action,
+        allow_degraded,
+        machines,
+    };
+    plan(&case.cluster, &Settings::default(), &request, WallTime(1))
+}
+
+fn recorded(case: Case, name: &str, state: RecordedState) -> Case {
+    case.with_member(name, |doc| doc.tags = doc.tags.drained())
+        .with_cluster(|it| it.records.by_name.entry(name.into()).or_default().state = state)
+}
+
+#[test]
+fn the_quorum_and_the_last_standby_are_given_up_only_on_request() {
+    use MemberAction::{Drain, Remove};
+    let one_standby = || recorded(healthy(), "c", RecordedState::Drained);
+    for (case, action, member, voters, accepted) in [
+        (healthy(), Drain, "b", "abc", [true, true]),
+        (healthy(), Drain, "b", "abW", [false, true]),
+        (healthy(), Remove, "b", "abc", [false, true]),
+        (healthy(), Remove, "b", "abcw", [true, true]),
+        (healthy(), Remove, "w", "abW", [true, true]),
+        (healthy(), Remove, "b", "abW", [false, false]),
+        (healthy(), Remove, "typo", "", [false, true]),
+        (one_standby(), Drain, "b", "", [false, true]),
+        (one_standby(), Drain, "a", "", [false, true]),
+        (one_standby(), Drain, "c", "", [true, true]),
+        (
+            recorded(one_standby(), "b", RecordedState::Drained),
+            Drain,
+            "a",
+            "",
+            [false, false],
+        ),
+    ] {
+        let results =
+            [false, true].map(|it| request(&case, action.clone(), member, voters, it).is_ok());
+        assert_eq!(results, accepted, "{action:?} {member} {voters}");
+    }
+}
+
+#[test]
+fn a_member_is_removed_only_after_it_has_left_the_sync_key() {
+    for (standby, expected) in [("b", None), ("c", Some(RecordedState::Removed))] {
+        let case = recorded(healthy(), "b", RecordedState::Drained).with_sync_standbys(
+            SyncMode::On,
+            0,
+            &[standby],
+        );
+        let operation = request(&case, MemberAction::Remove, "b", "", false).ok();
+        let case = case.with_view(|it| {
+            it.cluster_operation
+                .operation_read(operation.as_ref(), it.began)
+        });
+        let (_, decision) = case.with_cluster(|it| it.operation = operation).decide();
+        let written = decision.upkeep.writes.iter().find_map(|it| match it {
+            DcsWrite::Records(records) => Some(records.state("b")),
+            _ => None,
+        });
+        assert_eq!(written, expected);
+    }
+}
+
+#[test]
+fn a_reload_does_not_undrain_a_member() {
+    let (mut view, now) = replica().build();
+    view.read(
+        Arc::new(recorded(replica(), "a", RecordedState::Drained).cluster),
+        now,
+    );
+    let configured = Tags {
+        failover_priority: Some(5),
+        ..Tags::default()
+    };
+    view.apply(crate::Observation::Tags(configured.clone()), now);
+    assert!(!view.me.tags.allows_promotion());
+    view.read(Arc::new(replica().cluster), now);
+    assert_eq!(view.me.tags, configured);
+}
+
+#[test]
+fn a_removed_member_stays_stopped() {
+    let (_, decision) =
+        recorded(replica().unlocked().stopped(), "a", RecordedState::Removed).decide();
+    assert_eq!(
+        (decision.role, decision.reason.id()),
+        (crate::Action::Hold, "MemberRemoved")
+    );
+}
