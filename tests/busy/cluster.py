@@ -110,6 +110,15 @@ class BusyCluster(InitCluster):
         names = [other.name for other in self.others(node)]
         return self.network.ports_blocked([node.name], names, range(node.port, node.port + 1), sides=["dport"])
 
+    def run(self, *arguments: str, node: Node | None = None) -> str:
+        """Runs a command that must succeed, and returns all its output."""
+        result = self.cli(*arguments, node=node)
+        assert result.returncode == 0, result.stdout + result.stderr
+        return result.stdout + result.stderr
+
+    def wait_status_ok(self, node: Node | None = None) -> None:
+        wait_until("the status is OK", lambda: self.run("status", node=node), interval=1)
+
     def local_cli(self, node: Node, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Runs a command on the node's own host, where it can connect to PostgreSQL."""
         with entered(self.network.namespace(node.name)):

@@ -1,0 +1,176 @@
+"""The routine jobs of the manual need no edited file, lose no commit, and leave the status OK."""
+
+import contextlib
+import dataclasses
+import re
+import shutil
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import psycopg
+import pytest
+from psycopg.conninfo import make_conninfo
+
+from harness.clients import Pacing, Target, Writer, create_ledger, missing_rows, query_value
+from harness.wait import wait_until
+from manual import pages
+from manual.fixtures import NewServer
+from manual.reader import STATE_TIMEOUT, Reader
+from manual.server import Server
+
+from .packages import CONFIG
+
+PGHERD = "sudo -u postgres pgherd"
+MEMBERS, SECRETS, SITES = (f"docs/operate/{name}.md" for name in ("members", "secrets", "standby-clusters"))
+ADOPTION, WAY_BACK = "docs/start/adopting-a-server.md", "## Returning to a standalone server"
+INIT = "sudo pgherd init --scope demo --members pg1=10.0.0.1,pg2=10.0.0.2,pg3=10.0.0.3 --memory 512MB --database shop --allow 10.0.0.128/25"
+
+
+def install(reader: Reader, server: Server, unused: str = "postgresql etcd") -> Server:
+    reader.servers[server.name] = server
+    shutil.copy(next(reader.checkout.glob("target/packages/pgherd_*.deb")), server.path("/root"))
+    server.check(f"apt-get update && apt-get install -y postgresql etcd-server ./pgherd_*.deb && systemctl disable --now {unused}")
+    return server
+
+
+def wait_ok(server: Server, replicas: int = 2) -> None:
+    wait_until("the status is OK", lambda: f"with {replicas} replicas" in server.check(f"{PGHERD} status"), STATE_TIMEOUT, 1)
+
+
+def application(server: Server, scratch_dir: Path) -> str:
+    (scratch_dir / "ca.crt").write_text(server.check(f"{PGHERD} tls ca 2>/dev/null"))
+    return make_conninfo(server.check(f"{PGHERD} dsn --application 2>/dev/null"), sslrootcert=str(scratch_dir / "ca.crt"))
+
+
+def create_cluster(reader: Reader, scratch_dir: Path, options: str = "") -> str:
+    for server in list(reader.servers.values()):
+        install(reader, server)
+        reader.run(server.name, f"{INIT} {options}" if server.name == "pg1" else "sudo pgherd init --join")
+        server.check("systemctl enable --now pgherd")
+    wait_ok(reader.servers["pg1"])
+    dsn = application(reader.servers["pg1"], scratch_dir)
+    create_ledger(dsn)
+    return dsn
+
+
+@contextlib.contextmanager
+def writing(dsn: str) -> Iterator[Writer]:
+    with Writer(Target("application", dsn), pacing=Pacing(after_success=0.05, after_failure=0.2)) as writer:
+        wait_until("a commit before the job", lambda: writer.acks)
+        yield writer
+        since = time.monotonic()
+        wait_until("a commit after the job", lambda: writer.acks_since(since))
+
+
+def test_replacing_all_servers(reader: Reader, new_server: NewServer, scratch_dir: Path) -> None:
+    dsn = create_cluster(reader, scratch_dir, "--virtual-ip 10.0.0.10")
+    steps = pages.blocks(MEMBERS)[len(pages.blocks(MEMBERS, "## Replacing a server")) :]
+    assert pages.count_commands(steps).total() == 4
+    with writing(dsn) as writer:
+        reader.follow(MEMBERS, before="## Replacing a server")
+        for offset in range(3):
+            new = install(reader, new_server(4 + offset))
+
+            def renumber(text: str) -> str:
+                return re.sub(r"(pg|10\.0\.0\.)(\d)", lambda it: f"{it[1]}{int(it[2]) + offset}", text)
+
+            for step in steps:
+                if step is steps[-1]:
+                    wait_ok(new, 3)
+                reader.follow_block(dataclasses.replace(step, location=renumber(step.location), commands=renumber(step.commands)))
+            wait_ok(new)
+            reader.servers[f"pg{1 + offset}"].check("systemctl stop pgherd")
+        for name in ("pg1", "pg4"):
+            reader.servers[name].reboot()
+        wait_ok(reader.servers["pg4"])
+        assert reader.servers["pg1"].run("curl -fs localhost:8008/primary").status != 0
+    assert not missing_rows(dsn, writer.acks)
+
+
+def test_rotating_the_secrets_and_changing_the_networks(reader: Reader, new_server: NewServer, scratch_dir: Path) -> None:
+    dsn, pg1 = create_cluster(reader, scratch_dir), reader.servers["pg1"]
+    token, before = reader.clipboard, pg1.check(f"cat {CONFIG}")
+    reader.run("pg1", INIT)
+    assert (reader.clipboard, pg1.check(f"cat {CONFIG}")) == (token, before)
+    pg4 = install(reader, new_server(4))
+    reader.run("pg1", f"{PGHERD} join-token pg4=10.0.0.4 --tag nofailover=true")
+    reader.run("pg4", "pgherd init --join && systemctl start pgherd")
+    wait_ok(pg1, 3)
+    assert "nofailover: true" in pg1.check(f"{PGHERD} list")
+    pg4.check("systemctl stop pgherd")
+    with writing(dsn) as writer:
+        reader.follow(SECRETS)
+        assert not writer.failures
+        dsn = application(pg1, scratch_dir)
+        # Automation may repeat the first token, which must not bring the old secrets back.
+        assert reader.servers["pg2"].run("pgherd init --join && systemctl restart pgherd", token).status == 0
+        reader.run("pg1", f"{PGHERD} join-token pg4")
+        reader.run("pg4", "pgherd init --join --update-secrets && systemctl restart pgherd")
+        wait_ok(pg1, 3)
+
+        reader.follow("docs/operate/security.md")
+        wait_until("the network is locked out", lambda: "pg_hba.conf rejects" in connection_error(dsn))
+        wait_ok(pg1, 3)
+        pg1.check(f"{PGHERD} edit-config --allow 10.0.0.128/25 --force")
+        wait_until("the network is admitted", lambda: not connection_error(dsn))
+    assert not missing_rows(dsn, writer.acks)
+
+
+def connection_error(dsn: str) -> str:
+    try:
+        psycopg.connect(dsn).close()
+    except psycopg.OperationalError as error:
+        return str(error)
+    return ""
+
+
+@pytest.mark.smoke
+def test_adopting_a_debian_server_and_the_way_back(reader: Reader) -> None:
+    assert set(pages.count_commands(pages.blocks(ADOPTION, WAY_BACK)).values()) == {2}
+    pg1, pg2, _ = (install(reader, it, "etcd" if it.name == "pg1" else "postgresql etcd") for it in list(reader.servers.values()))
+    pg1.path("/etc/postgresql/15/main/conf.d/own.conf").write_text("listen_addresses = '*'\nwork_mem = 17MB\nshared_preload_libraries = pg_stat_statements\n")
+    pg1.check("echo 'host shop shop 10.0.0.128/25 scram-sha-256' >>/etc/postgresql/15/main/pg_hba.conf && systemctl restart postgresql@15-main")
+    pg1.sql("CREATE ROLE shop LOGIN PASSWORD 'shop'")
+    pg1.sql("CREATE DATABASE shop OWNER shop")
+    dsn = "host=10.0.0.1,10.0.0.2,10.0.0.3 user=shop password=shop target_session_attrs=read-write connect_timeout=2"
+    create_ledger(dsn)
+    with writing(dsn) as writer:
+        reader.follow(ADOPTION, before=WAY_BACK)
+        wait_ok(pg1)
+        reader.follow(ADOPTION, before=WAY_BACK)
+        assert "a database of its own" in pg2.run("pgherd init --join /tmp/other.yml --port 1 --data-dir /var/lib/postgresql/15/main", reader.clipboard).output
+        started = pg1.sql("SELECT pg_postmaster_start_time() WHERE current_setting('wal_log_hints')::bool")
+        pg1.check("apt-get install -y --reinstall postgresql-15")
+        assert pg1.sql("SELECT pg_postmaster_start_time()") == started
+        pg1.check(f"{PGHERD} switchover --candidate pg2 --force")
+        wait_ok(pg1)
+        assert query_value(dsn, "SHOW work_mem") == "17MB"
+        assert pg2.sql("SHOW shared_preload_libraries") == "pg_stat_statements"
+        reader.follow(ADOPTION, after=WAY_BACK)
+    assert not missing_rows(dsn, writer.acks)
+    assert pg1.sql("SELECT slot_name FROM pg_replication_slots") == ""
+
+
+@pytest.mark.smoke
+def test_a_second_site_takes_over(reader: Reader, new_server: NewServer, scratch_dir: Path) -> None:
+    dsn, first_site = create_cluster(reader, scratch_dir), list(reader.servers.values())
+    pg1, pg4 = first_site[0], install(reader, new_server(4))
+    dsn = make_conninfo(dsn, host=",".join(it.address for it in reader.servers.values()), port=5432)
+    failover, returning = "## Failover after the loss of a site", "## Bringing the failed site back"
+    with writing(dsn) as writer:
+        reader.follow(SITES, before=failover)
+        wait_until("the second site streams", lambda: "Standby Leader\tstreaming" in pg4.check(f"{PGHERD} list -f tsv"), STATE_TIMEOUT, 1)
+        wait_ok(pg1)
+        # The primary stops last, and sends all its WAL.
+        for server in reversed(first_site):
+            server.check("systemctl stop pgherd")
+        reader.follow(SITES, after=failover, before=returning)
+        for server in first_site:
+            server.reboot()
+        wait_until("the first site holds back", lambda: "the other site has taken over" in pg1.run(f"{PGHERD} status").output, STATE_TIMEOUT, 1)
+        reader.follow(SITES, after=returning)
+        wait_ok(pg1)
+    for server in reader.servers.values():
+        direct = make_conninfo(dsn, host=server.address, target_session_attrs="any")
+        wait_until(f"{server.name} has every commit", lambda: not missing_rows(direct, writer.acks))
