@@ -267,6 +267,11 @@ impl Cluster {
             .max(self.timeline_reserved)
             .max(self.restored_timeline())
     }
+    /// Whether the last primary has shut down and released the lock, and no promotion has begun since.
+    pub fn was_handed_over(&self) -> bool {
+        self.status.ended_on.is_some() && self.latest_timeline() <= self.status.ended_on
+    }
+
     /// Whether no member runs Patroni, so that pgherd's lower minimum timeouts may apply. Patroni
     /// always publishes its version; a member key without one is invalid and is ignored.
     pub fn all_members_run_pgherd(&self) -> bool {

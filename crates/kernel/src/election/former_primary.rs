@@ -72,9 +72,7 @@ fn has_stopped(view: &View, cluster: &Cluster, lock: &VanishedLock) -> bool {
     if let Some(reported) = cluster.lock_end {
         return reported != LockEnd::Removed;
     }
-    let was_handed_over =
-        cluster.status.ended_on.is_some() && cluster.latest_timeline() <= cluster.status.ended_on;
-    if was_handed_over {
+    if cluster.was_handed_over() {
         return true;
     }
     let holder_has_stopped = lock.holder.as_ref().is_none_or(|(name, lease)| {
