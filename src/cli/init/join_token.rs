@@ -34,9 +34,9 @@ pub struct JoinTokenArguments {
     /// Set a tag of the member, such as nofailover=true.
     #[arg(long = "tag", value_name = "NAME=VALUE", value_parser = tag, conflicts_with = "witness")]
     tags: Vec<(String, Value)>,
-    /// Print the token for a new standby cluster on these machines, with this cluster's passwords, CA
-    /// and parameters.
-    #[arg(long, value_name = "NAME=HOST,...", value_delimiter = ',', value_parser = Machine::parse, conflicts_with_all = ["machine", "voter", "tags"])]
+    /// Print the token for a new standby cluster on these machines (NAME=HOST,...), with this
+    /// cluster's passwords, CA and parameters.
+    #[arg(long, value_name = "MACHINES", value_delimiter = ',', value_parser = Machine::parse, conflicts_with_all = ["machine", "voter", "tags"])]
     standby_cluster: Vec<Machine>,
     /// Name of the standby cluster [default: this cluster's name, followed by -standby].
     #[arg(long, value_name = "NAME", conflicts_with = "machine")]

@@ -59,7 +59,7 @@ pub(super) fn check(
         bail!("maintenance mode is on", hint = "run pgherd resume first");
     }
     match cost_to_replication(cluster, name, machines)?
-        .or(cost_to_store(records, change, machines)?)
+        .or(cost_to_store(cluster, change, machines)?)
     {
         Some(cost) if !allow_degraded => bail!(
             "without {name}, {cost}",
@@ -126,19 +126,25 @@ fn cost_to_replication(
 
 /// A drained voter may be stopped at any time, so the quorum must not depend on it.
 fn cost_to_store(
-    records: &MemberRecords,
+    cluster: &Cluster,
     change: &MemberChange,
     machines: &Machines,
 ) -> Result<Option<&'static str>> {
-    let name = &change.member;
-    if machines.voters.get(name) != Some(&true) || records.is_removed(name.as_str()) {
+    let (name, records) = (&change.member, &cluster.records);
+    // The store's status can be a few seconds older than the probes of the members.
+    let responds = cluster.members.contains_key(name) && !machines.unreachable.contains(name);
+    if !machines.voters.get(name).is_some_and(|it| *it || responds)
+        || records.is_removed(name.as_str())
+    {
         return Ok(None);
     }
     let others = machines
         .voters
         .iter()
         .filter(|(it, _)| *it != name && !records.is_removed(it.as_str()));
-    let healthy = others.clone().filter(|(_, is_healthy)| **is_healthy);
+    let healthy = others
+        .clone()
+        .filter(|(it, is_healthy)| **is_healthy && !machines.unreachable.contains(it));
     let dependable = healthy
         .clone()
         .filter(|(it, _)| records.is_active(it.as_str()))

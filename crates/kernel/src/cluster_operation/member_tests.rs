@@ -52,6 +52,7 @@ fn the_quorum_and_the_last_standby_are_given_up_only_on_request() {
         (healthy(), Drain, "b", "abc", [true, true]),
         (healthy(), Drain, "b", "abW", [false, true]),
         (healthy(), Remove, "b", "abc", [false, true]),
+        (healthy(), Remove, "b", "aBc", [false, true]),
         (healthy(), Remove, "b", "abcw", [true, true]),
         (healthy(), Remove, "w", "abW", [true, true]),
         (healthy(), Remove, "b", "abW", [false, false]),
