@@ -160,7 +160,7 @@ def test_a_second_site_takes_over(reader: Reader, new_server: NewServer, scratch
     failover, returning = "## Failover after the loss of a site", "## Bringing the failed site back"
     with writing(dsn) as writer:
         reader.follow(SITES, before=failover)
-        wait_until("the second site streams", lambda: "Standby Leader\tstreaming" in pg4.check(f"{PGHERD} list -f tsv"), STATE_TIMEOUT, 1)
+        wait_until("the second site streams", lambda: pg4.sql("SELECT status FROM pg_stat_wal_receiver") == "streaming", STATE_TIMEOUT, 1)
         wait_ok(pg1)
         # The primary stops last, and sends all its WAL.
         for server in reversed(first_site):

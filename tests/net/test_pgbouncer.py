@@ -12,7 +12,6 @@ from harness.config import Config
 from harness.network import Network
 from harness.network_cluster import NetworkCluster
 from harness.node import Node
-from harness.paths import REPOSITORY
 from harness.poolers import pgbouncer_sample
 from harness.processes import spawn, unprivileged
 from harness.products import Product

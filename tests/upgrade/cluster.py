@@ -17,7 +17,6 @@ from harness.cluster import Cluster
 from harness.config import PASSWORD, Config
 from harness.host import LOOPBACK, free_port
 from harness.node import Node
-from harness.paths import REPOSITORY
 from harness.poolers import pgbouncer_sample
 from harness.processes import Argument, Process, chown_to_postgres, find_processes, kill_all, spawn, unprivileged
 from harness.products import Product
