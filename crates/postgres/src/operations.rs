@@ -20,7 +20,7 @@ pub(crate) mod ready_wal;
 pub(crate) mod remote_site;
 pub mod restored;
 pub mod rewind;
-pub(crate) mod roles;
+pub mod roles;
 pub mod shell;
 pub(crate) mod single_user;
 pub(crate) mod source_files;

@@ -8,8 +8,10 @@ use super::running_server::{
 };
 use super::service_user::ServiceUser;
 use ipnet::IpNet;
+use pgherd_postgres::operations::roles::QUIET;
 use pgherd_state_file::names;
 use pgherd_types::{Result, ResultExt, bail, err};
+use postgres_protocol::password::scram_sha_256;
 use rustix::thread::{Uid, set_thread_uid};
 use serde_json::json;
 use std::path::Path;
@@ -22,16 +24,7 @@ pub struct Adoption(Found);
 impl Adoption {
     /// Changes nothing.
     pub fn survey(port: u16, user: &ServiceUser) -> Result<Self> {
-        let owner = user.owner;
-        // Peer authentication checks the user of the connecting thread.
-        let thread = std::thread::spawn(move || {
-            if let Some((uid, _)) = owner {
-                set_thread_uid(Uid::from_raw(uid))
-                    .map_err(|e| err!("could not act as postgres: {e}"))?;
-            }
-            actix_rt::System::new().block_on(survey(&Server::local(port)?))
-        });
-        let found = thread.join().map_err(|_| "could not query the server")?;
+        let found = as_service_user(user, port, async |server| survey(server).await);
         let adoption = Self(found.map_err(|e| {
             e.or_hint(
                 "start the server, give its --port, and allow peer authentication for postgres",
@@ -50,7 +43,7 @@ impl Adoption {
         if self.0.contains_key(&format!("role {SUPERUSER}")) {
             bail!(
                 "the role {SUPERUSER} already exists",
-                hint = "rename it, because the agent creates its own role with that name"
+                hint = "drop it if an earlier pgherd init has created it, or else rename it"
             );
         }
         let includes = |line: String| {
@@ -128,12 +121,15 @@ impl Adoption {
     }
 
     /// Hands the server over to pgherd, without stopping it.
-    pub fn prepare(&self, user: &ServiceUser) -> Result<()> {
+    pub fn prepare(&self, plan: &Plan, user: &ServiceUser) -> Result<()> {
         let state_dir = pgherd_postgres::state_dir(Path::new(self.text("data_directory")));
         user.claim_directory(&state_dir)?;
-        let marker = state_dir.join(names::ADOPTION_RESTART);
-        std::fs::write(&marker, "")
-            .with_context(|| format!("could not create {}", marker.display()))?;
+        // Without the second file, the directory would suggest that an agent has managed the server.
+        for marker in [names::ADOPTION_RESTART, names::UNMANAGED].map(|it| state_dir.join(it)) {
+            if !marker.exists() {
+                user.write(&marker, "")?;
+            }
+        }
         match config_dir(&self.0)
             .and_then(|it| Some((it, it.strip_prefix("/etc/postgresql").ok()?)))
         {
@@ -142,6 +138,15 @@ impl Adoption {
                 "warning: disable the service that has started PostgreSQL, but do not stop it"
             ),
         }
+        // The agent could not create its role if the server were stopped before the adoption.
+        let verifier = scram_sha_256(plan.superuser_password.as_bytes());
+        let create = format!("CREATE ROLE {SUPERUSER} SUPERUSER LOGIN PASSWORD '{verifier}'");
+        as_service_user(user, plan.port, async |server| {
+            let connection = server.connect().await?;
+            connection.command(QUIET).await?;
+            Ok(connection.command(&create).await?)
+        })
+        .with_context(|| format!("could not create the role {SUPERUSER}"))?;
         if self.has_own_certificate() {
             eprintln!(
                 "warning: every member needs the certificate {} and its key",
@@ -171,4 +176,21 @@ fn disable_debian_unit(config_dir: &Path, name: &Path) -> Result<()> {
     let path = config_dir.join("start.conf");
     std::fs::write(&path, "# pgherd starts this server.\ndisabled\n")
         .with_context(|| format!("could not write {}", path.display()))
+}
+
+/// Peer authentication checks the user of the connecting thread.
+fn as_service_user<T: Send>(
+    user: &ServiceUser,
+    port: u16,
+    work: impl AsyncFnOnce(&Server) -> Result<T> + Send,
+) -> Result<T> {
+    let run = || {
+        if let Some((uid, _)) = user.owner {
+            set_thread_uid(Uid::from_raw(uid))
+                .map_err(|e| err!("could not act as postgres: {e}"))?;
+        }
+        actix_rt::System::new().block_on(work(&Server::local(port)?))
+    };
+    std::thread::scope(|threads| threads.spawn(run).join())
+        .map_err(|_| "could not query the server")?
 }

@@ -326,7 +326,7 @@ fn new_cluster(
     if let Some(adoption) = adoption {
         // Without the file, the command can be repeated.
         adoption
-            .prepare(user)
+            .prepare(&plan, user)
             .inspect_err(|_| drop(std::fs::remove_file(file)))?;
     }
     print_summary(&plan, &machine);

@@ -7,6 +7,7 @@ use pgherd_dcs::is_loopback;
 use pgherd_node_config::address::is_wildcard;
 use pgherd_postgres::os_user;
 use pgherd_sql_client::client::{ClientConnection, ClientLogin};
+use pgherd_sql_client::error::SqlError;
 use pgherd_types::{HostPort, Result, bail};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -91,6 +92,10 @@ impl Server {
         Self::from_dsn(Some(&format!("port={port}")))
     }
 
+    pub async fn connect(&self) -> Result<ClientConnection, SqlError> {
+        ClientConnection::open(&self.host, self.port, &self.login).await
+    }
+
     fn is_socket(&self) -> bool {
         self.host.is_empty() || self.host.starts_with('/')
     }
@@ -124,14 +129,8 @@ pub async fn survey(server: &Server) -> Result<Found> {
             server.port
         )
     };
-    let connection = ClientConnection::open(&server.host, server.port, &server.login)
-        .await
-        .map_err(failed)?;
-    let found = connection
-        .query(SETTINGS_QUERY)
-        .await
-        .map_err(failed)?
-        .unwrap_or_default();
+    let connection = server.connect().await.map_err(failed)?;
+    let found = connection.command(SETTINGS_QUERY).await.map_err(failed)?;
     let pair = |row: Vec<Option<String>>| {
         let mut row = row.into_iter();
         Some((row.next()??, row.next()??))

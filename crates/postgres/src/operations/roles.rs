@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// Keeps statements about passwords out of the server's log. Sets only the parameters that the
 /// server's version has.
-const QUIET: &str = "SET synchronous_commit = 'local';
+pub const QUIET: &str = "SET synchronous_commit = 'local';
   SELECT set_config(s.name, v.value, false) FROM pg_settings s JOIN (VALUES ('log_statement', 'none'), ('log_min_duration_statement', '-1'),
     ('log_min_duration_sample', '-1'), ('log_transaction_sample_rate', '0'), ('log_min_error_statement', 'panic'),
     ('debug_print_parse', 'off'), ('debug_print_rewritten', 'off'), ('debug_print_plan', 'off')) v (name, value) ON s.name = v.name";
