@@ -1,8 +1,7 @@
 //! Checks that the cluster can do without a member, or can accept another one.
 
 use pgherd_types::{
-    Cluster, Machines, Member, MemberAction, MemberChange, MemberName, MemberRecords, Result,
-    Settings, bail,
+    Cluster, Machines, Member, MemberAction, MemberChange, MemberName, Result, Settings, bail,
 };
 
 /// Keeps the key far below the size limit of every DCS.
@@ -59,6 +58,7 @@ pub(super) fn check(
         bail!("maintenance mode is on", hint = "run pgherd resume first");
     }
     match cost_to_replication(cluster, name, machines)?
+        .or(cost_to_commits(cluster, settings, name, machines))
         .or(cost_to_store(cluster, change, machines)?)
     {
         Some(cost) if !allow_degraded => bail!(
@@ -122,6 +122,23 @@ fn cost_to_replication(
         1 => Ok(Some("the cluster has no standby that can take over")),
         _ => Ok(None),
     }
+}
+
+/// The last synchronous standby need not be one that can be promoted.
+fn cost_to_commits(
+    cluster: &Cluster,
+    settings: &Settings,
+    name: &MemberName,
+    machines: &Machines,
+) -> Option<&'static str> {
+    let key = cluster.sync.active_in(settings.sync_mode())?;
+    let can_confirm = |it: &Member| {
+        it.doc.is_streaming()
+            && it.doc.tags.sync_rank() > 0
+            && !machines.unreachable.contains(&it.name)
+    };
+    (key.standbys.contains(&name.into()) && !cluster.other_members(name).any(can_confirm))
+        .then_some("commits have no synchronous standby")
 }
 
 /// A drained voter may be stopped at any time, so the quorum must not depend on it.
