@@ -180,7 +180,7 @@ impl World {
             Operation::Follow { upstream } => self.op_follow(n, id, upstream),
             Operation::CopySlots { from, slots } => self.op_copy_slots(n, &from, &slots),
             Operation::CheckSlotCopy { from, slots } => self.op_check_slot_copy(n, &from, &slots),
-            Operation::CheckRemoteSite { .. } => unreachable!("no run sets remote_site"),
+            Operation::CheckRemoteSite { .. } => self.op_create(n, id, 1, 200),
             Operation::PrePromote => {
                 let is_slow = self.random_failure(200);
                 self.op_create(n, id, 1, if is_slow { SLOW_PRE_PROMOTE_MS } else { 5 });
@@ -622,6 +622,7 @@ impl World {
                 Operation::Bootstrap
                 | Operation::Clone { .. }
                 | Operation::Restore
+                | Operation::CheckRemoteSite { .. }
                 | Operation::PrePromote
                 | Operation::Rewind { .. },
                 _,

@@ -29,7 +29,7 @@ use crate::operations::workload::Workload;
 use crate::rng::Rng;
 use crate::store::Store;
 use pgherd_kernel::simulation::Mutant;
-use pgherd_types::{RewindPolicy, Settings, SyncMode, Tags};
+use pgherd_types::{RewindPolicy, Settings, StandbyCluster, SyncMode, Tags};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -146,6 +146,16 @@ impl Setup {
             .sometimes(0x0D15_C000, 80, 1, &faults::DISK_RESTORES)
             .sometimes(0x0F02_E160, 200, 3, &faults::REPLICATION)
             .sometimes(0x0510_12EC, 150, 2, &faults::SLOW_RECOVERIES)
+            .maybe_with_remote_site()
+    }
+
+    /// That site is never promoted, so its check must not keep the cluster from a primary.
+    fn maybe_with_remote_site(mut self) -> Self {
+        self.settings.remote_site = (self.seed % 16 == 7).then(|| StandbyCluster {
+            host: Some("far".to_owned()),
+            port: 5432,
+        });
+        self
     }
 
     /// Like `draw`, but without the rarely used tags and parameters and without the faults that
