@@ -6,7 +6,7 @@ use pgherd_actors::cluster_requests::{ClusterRequests, SharedDcs};
 use pgherd_actors::peer_client::SharedPeers;
 use pgherd_clock::boottime;
 use pgherd_messages::cluster_requests::{
-    Moment, QueryPaused, Reply, RequestCancelSwitchover, RequestConfig, RequestFailover,
+    ConfigEdit, Moment, QueryPaused, Reply, RequestCancelSwitchover, RequestConfig, RequestFailover,
 };
 use pgherd_messages::dcs_watcher::{DcsCommand, FreshCluster};
 use pgherd_testkit::eventually::{PATIENCE, eventually};
@@ -577,11 +577,17 @@ async fn an_unreachable_dcs_is_reported() {
 }
 
 fn patch(value: Value) -> RequestConfig {
-    RequestConfig::Patch(value.as_object().unwrap().clone())
+    RequestConfig {
+        edit: ConfigEdit::Patch(value.as_object().unwrap().clone()),
+        author: "test".to_owned(),
+    }
 }
 
 fn put(value: Value) -> RequestConfig {
-    RequestConfig::Replace(value.as_object().unwrap().clone())
+    RequestConfig {
+        edit: ConfigEdit::Replace(value.as_object().unwrap().clone()),
+        author: "test".to_owned(),
+    }
 }
 
 #[actix::test]

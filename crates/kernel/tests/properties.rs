@@ -230,6 +230,8 @@ fn cluster() -> impl Strategy<Value = Cluster> {
                 lock_end: None,
                 operation: None,
                 operation_revision: None,
+                config_history: None,
+                records: Default::default(),
                 status_is_leaders: true,
                 failovers: Vec::new(),
                 index: ChangeIndex(1),

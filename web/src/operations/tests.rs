@@ -74,10 +74,10 @@ handle!(
 impl Handler<RequestConfig> for MockActors {
     type Result = actix::MessageResult<RequestConfig>;
     fn handle(&mut self, message: RequestConfig, _: &mut Self::Context) -> Self::Result {
-        self.note(&message);
-        actix::MessageResult(match message {
-            RequestConfig::Patch(_) => Reply::new(200, r#"{"ttl":30}"#),
-            RequestConfig::Replace(_) => Reply::new(409, "concurrent change"),
+        self.note(&message.edit);
+        actix::MessageResult(match message.edit {
+            ConfigEdit::Patch(_) => Reply::new(200, r#"{"ttl":30}"#),
+            ConfigEdit::Replace(_) | ConfigEdit::Revert(_) => Reply::new(409, "concurrent change"),
         })
     }
 }
@@ -98,6 +98,7 @@ fn serve(access: AccessOptions, failsafe: FailsafeResponse) -> Served {
     let requests = Requests {
         store: None,
         cluster_operation: None,
+        overrides: None,
         backup: None,
         backups: None,
         bundle: None,

@@ -66,6 +66,7 @@ pub fn replica() -> NodeStatus {
         conditions: Vec::new(),
         failing_operation: None,
         lacks_wal: false,
+        lease: None,
         troubles: Vec::new(),
         progress: None,
         resignation: None,

@@ -35,6 +35,7 @@ fn text(bytes: Vec<u8>) -> String {
 
 fn full_member() -> MemberDoc {
     MemberDoc {
+        reads_records: false,
         backup: None,
         consumer_slots: None,
         has_foreign_data: false,

@@ -843,8 +843,7 @@ fn a_refused_switchover_is_repeated_for_a_while_before_the_restart_fails() {
                     .operation_read(operation.as_ref(), began)
             })
             .build();
-        let own = view.cluster_operation.restart.as_mut().unwrap();
-        own.switchover_at = Some(seconds_ago(now, 2));
+        view.cluster_operation.switchover_at = Some(seconds_ago(now, 2));
         view.operator.refuse(RefusedRequest {
             mod_revision: Revision::new(5),
             cause: "no healthy members found".into(),
