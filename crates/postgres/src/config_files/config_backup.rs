@@ -1,6 +1,7 @@
 //! Keeps copies of the configuration files inside the data directory, because backup tools often
 //! omit files outside it.
 
+use crate::config_files::auto_conf;
 use crate::config_files::config_paths::ConfigPaths;
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
@@ -40,6 +41,23 @@ pub(crate) fn restore(server: &Postgres, dir: &Path) -> Outcome<()> {
             other => other.tried(|| format!("read {}", copy.display()))?,
         };
         write_server_file(dir, &dir.join(name.as_ref()), &text, server.options.run_as)?;
+        // The source's file was outside its data directory, and refers to paths that are not cloned.
+        let was_outside = text
+            .split(|it| *it == b'\n')
+            .any(|it| it.starts_with(b"data_directory"));
+        let paths = ConfigPaths::of(server);
+        if was_outside && file == paths.base() && !paths.is_outside() {
+            let is_path = |it: &str| {
+                [
+                    "data_directory",
+                    "external_pid_file",
+                    "include",
+                    "include_dir",
+                ]
+                .contains(&it)
+            };
+            auto_conf::remove_from(server, dir, &dir.join(name.as_ref()), is_path)?;
+        }
     }
     Ok(())
 }
