@@ -5,6 +5,7 @@
 //! one. If the primary is down, none will come. Before PostgreSQL 18, the server's error does not
 //! distinguish this state from inconsistency, so it is derived from the files and the processes.
 
+use crate::data_dir::timeline_files;
 use crate::data_dir::wal_end::{standby_wal_end, standby_wal_end_without_position};
 use crate::observe::standby_wal_end::report;
 use crate::observe::without_login;
@@ -48,6 +49,9 @@ fn read(server: &Postgres, postmaster: &Postmaster) -> Option<RunningServer> {
         received: end.max(streamed.unwrap_or_default()),
         // Only a session could query the replay position. Replay has caught up once.
         replayed: end,
+        forked_at: (streamed.is_none() && server.config().standby_cluster.is_some())
+            .then(|| timeline_files::fork(&server.options.data_dir, timeline))
+            .flatten(),
         streaming: streamed.is_some(),
         upstream: without_login::upstream(server),
         server_version: major_version(&server.options.data_dir)? * 10_000,
