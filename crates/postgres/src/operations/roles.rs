@@ -106,10 +106,17 @@ pub(crate) async fn drop_as(session: &Session, superuser: &str, name: &str) -> O
     run(session, &format!("DROP ROLE {}", identifier(name))).await
 }
 
-/// Creates the roles for replication and for pg_rewind.
+/// Creates the roles for replication and for pg_rewind, and sets a rotated application password.
 pub(crate) async fn create(server: &Postgres, session: &Session) -> Outcome<()> {
     let options = server.current();
     let superuser = options.user_of(&options.superuser);
+    if let Some(role) = options
+        .application
+        .as_ref()
+        .filter(|_| options.application_is_rotated)
+    {
+        create_role(session, &options.user_of(role), "LOGIN", role).await?;
+    }
     let replication = options.user_of(&options.replication);
     if replication != superuser {
         create_role(

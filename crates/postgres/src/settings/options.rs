@@ -61,6 +61,8 @@ pub struct PostgresOptions {
     pub rewind: Option<Credentials>,
     /// The role that a bootstrap creates for the application, with a database of the same name.
     pub application: Option<Credentials>,
+    /// A rotation has set that password, so a restore must not bring back an earlier one.
+    pub application_is_rotated: bool,
     /// `postgresql.tls`; `None` leaves the certificates to the user.
     pub tls: Option<ManagedTls>,
     /// `postgresql.parameters`, as text.
@@ -151,6 +153,7 @@ impl PostgresOptions {
             replication: Credentials::default(),
             rewind: None,
             application: None,
+            application_is_rotated: false,
             tls: None,
             default_parameters: BTreeMap::new(),
             parameters: BTreeMap::new(),
