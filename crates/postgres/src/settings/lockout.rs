@@ -42,6 +42,13 @@ pub fn lockouts(
             let hosts = cluster.members.values().filter_map(|it| it.doc.endpoint());
             logins.extend(hosts.flat_map(|(host, _)| member_logins(&options, after, &host)));
         }
+        if role != RoleClass::Replica {
+            let site = DynamicConfig::first(after)
+                .ok()
+                .and_then(|it| it.settings.remote_site?.host);
+            let hosts = site.iter().flat_map(|it| it.split(','));
+            logins.extend(hosts.flat_map(|it| member_logins(&options, after, it.trim())));
+        }
         for alternatives in logins {
             let admits = |lines: &[String]| alternatives.iter().any(|it| it.is_admitted(lines));
             if admits(&old) && !admits(&new) {
