@@ -185,6 +185,12 @@ impl Newcomer<'_> {
                 );
                 let slot = predecessor
                     .slot()
+                    .filter(|_| {
+                        predecessor
+                            .names()
+                            .first()
+                            .is_none_or(|it| *it == self.me.name)
+                    })
                     .unwrap_or_else(|| self.me.name.slot_name());
                 let former_name = predecessor
                     .names()
