@@ -172,6 +172,9 @@ impl<'a> Session<'a> {
         first: Option<&String>,
         members: &[String],
     ) -> Result<(String, Vec<String>), Stop> {
+        if first.is_none() && !self.is_pgherd() {
+            return Err(Stop::Usage(err!("the argument CLUSTER is required")));
+        }
         let scope = self.scope(first)?;
         if let Some(configured) = self
             .settings

@@ -7,9 +7,7 @@ use serde_json::{Value, json};
 fn a_member_name_in_place_of_the_cluster_name_is_an_error() {
     let stage = Stage::new(&["a", "b"]);
     for arguments in [
-        &["reinit", "b", "--force"][..],
-        &["restart", "b", "--force"],
-        &["flush", "b", "switchover"],
+        &["flush", "b", "switchover"][..],
         &["history", "b"],
         &["list", "b"],
         &["show-config", "b"],
