@@ -128,7 +128,7 @@ impl Change {
                 .print("Cluster is already in the required state")?;
             return Ok(Verdict::Done);
         }
-        if is_failed_site {
+        if is_failed_site && !force {
             session.console.warn("the members will be rewound, which discards the commits that the other site has not received");
         }
         let action = self.action;
