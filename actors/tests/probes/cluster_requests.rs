@@ -152,6 +152,10 @@ impl Handler<DcsCommand> for Watcher {
     type Result = ();
     fn handle(&mut self, command: DcsCommand, _: &mut Self::Context) {
         match command {
+            // The mock has no history key.
+            DcsCommand::WriteKey(DcsWrite::ConfigHistory { .. }, (_, responder)) => {
+                responder.respond(Ok(()))
+            }
             DcsCommand::WriteKey(write, (_, responder)) => responder.respond(self.0.perform(write)),
             DcsCommand::ReadCluster((_, responder)) => responder.respond(self.read()),
             other => panic!("unexpected command: {other:?}"),
