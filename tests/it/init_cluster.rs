@@ -98,11 +98,9 @@ fn only_the_unmodified_sample_is_replaced() {
     fs::write(&file, SAMPLE).unwrap();
     init(&file, &options, "").unwrap();
     assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o600);
-    assert!(
-        init(&file, &options, "")
-            .unwrap_err()
-            .contains("already exists")
-    );
+    let written = fs::read_to_string(&file).unwrap();
+    init(&file, &options, "").unwrap();
+    assert_eq!(fs::read_to_string(&file).unwrap(), written);
 }
 
 #[test]
@@ -206,13 +204,20 @@ fn a_member_passes_its_current_configuration_to_a_later_machine() {
         .split(|c: char| !c.is_ascii_digit())
         .find(|it| !it.is_empty());
     fs::write(file("data/PG_VERSION"), major.unwrap()).unwrap();
+    fs::write(file("data/standby.signal"), "").unwrap();
     let edited = fs::read_to_string(file("a"))
         .unwrap()
         .replace("replicator all", "replicator 192.0.2.0/24");
     fs::write(file("a"), edited + "tags: {nofailover: true}\n").unwrap();
     let token = |arguments: &str| {
-        let mut command = Command::new(PROGRAM);
-        command.args(["join-token", "-c"]).arg(file("a"));
+        // The command contacts the other members, so it gets a network namespace without routes.
+        let mut command = Command::new("unshare");
+        if !rustix::process::geteuid().is_root() {
+            command.arg("--map-current-user");
+        }
+        command
+            .args(["--net", PROGRAM, "join-token", "-c"])
+            .arg(file("a"));
         let output = command.args(arguments.split(' ')).output().unwrap();
         let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
         output.status.success().then_some(out).ok_or(err)
@@ -247,12 +252,13 @@ fn a_member_passes_its_current_configuration_to_a_later_machine() {
     let error = init(&file("x"), "--join --name x", &token("b").unwrap()).unwrap_err();
     assert!(error.contains("is for b"), "{error}");
     for (arguments, cause) in [
-        ("b=192.0.2.9", "store.members"),
-        ("x=192.0.2.2", "store.members"),
-        ("x=192.0.2.9 --witness", "store.members"),
+        ("b=192.0.2.9", "conflicts with the member b"),
+        ("x=192.0.2.2", "conflicts with the member b"),
+        ("x=192.0.2.9 --witness", "could not find the managed store"),
         ("x=198.51.100.1", "pg_hba"),
     ] {
-        assert!(token(arguments).unwrap_err().contains(cause), "{arguments}");
+        let error = token(arguments).unwrap_err();
+        assert!(error.contains(cause), "{arguments}: {error}");
     }
 
     let state_dir = format!("\npostgresql:\n  state_dir: {}\n", file("state").display());
