@@ -192,7 +192,9 @@ mod tests {
                 );
                 assert_eq!(
                     operation["responses"]["401"].is_object(),
-                    is_guarded || path == "/config",
+                    is_guarded
+                        || ["/config", "/config-history", "/config-overrides"]
+                            .contains(&path.as_str()),
                     "{method} {path}"
                 );
                 assert!(operation["responses"]["400"].is_object(), "{method} {path}");
