@@ -337,6 +337,16 @@ fn rows() -> Vec<Row> {
         vec![json!({"host": "h"}), json!({"host": "h", "port": "5432"})],
         vec![json!("h"), json!([]), json!({"port": "x"})],
     ));
+    rows.push((
+        "remote_site",
+        vec![json!({"host": "h"}), json!({"host": "h", "port": "5432"})],
+        vec![json!("h"), json!([]), json!({"port": "x"})],
+    ));
+    let networks = |key| {
+        let same = vec![json!(["192.0.2.0/24"]), json!(["192.0.2.7/24"])];
+        (key, same, vec![json!("text"), json!([1]), json!(["text"])])
+    };
+    rows.extend(["postgresql.allowed_networks", "postgresql.denied_networks"].map(networks));
     let schedule = |key| {
         (
             key,

@@ -68,12 +68,16 @@ fn reload_cases() -> Vec<(&'static str, Value)> {
                 "keyfile": "/other", "keyfile_password": "other", "cafile": "/other",
                 "verify_client": "required", "ciphers": "HIGH", "http_extra_headers": {"a": "b"},
                 "https_extra_headers": {"a": "b"}, "server_tokens": "minimal",
+                "other_passwords": ["other"],
                 "ca_certificate": pgherd_testkit::authority::Authority::new().pem(),
             }),
         ),
         (
             "store.",
-            json!({"members": ["pg1"], "secret": format!("{SECRET}0"), "binary": "other"}),
+            json!({
+                "members": ["pg1"], "secret": format!("{SECRET}0"), "binary": "other",
+                "other_secrets": [format!("{SECRET}0")],
+            }),
         ),
         ("backup.", json!({"options": {"process-max": 7}})),
         (
