@@ -15,7 +15,7 @@ from .variants import variants
 
 
 def reason(node: Node) -> str:
-    return node.rest.get("/explain").expect(200).json()["reason"]["id"]
+    return node.rest.get("/explain").expect(200).json()["decision"]["reason"]["id"]
 
 
 @variants("quorum", quorum_pg15=pytest.mark.smoke)
