@@ -166,6 +166,7 @@ impl World {
             && node.paused_until <= self.now
             && node.pg.stalled_until <= self.now
             && node.operator_slow == 0
+            && !self.etcd.cluster.records.is_removed(node.me.name.as_str())
             && self.is_well_connected(n)
     }
 }
