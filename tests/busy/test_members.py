@@ -56,7 +56,7 @@ def assert_removed(cluster: BusyCluster, removed: Node) -> None:
     for node in cluster.others(removed):
         wait_until(f"{node} drops the slot", lambda: not node.query(f"SELECT FROM pg_replication_slots WHERE slot_name = '{removed.name}'"))
         wait_until(f"{node} reports no problem", lambda: not cluster.problems(node), interval=1)
-        assert removed.name not in [it["name"] for it in node.rest.get("/store").json()["members"]]
+        wait_until(f"{node} no longer lists the voter", lambda: removed.name not in [it["name"] for it in node.rest.get("/store").json()["members"]])
     wait_until("its server has stopped", lambda: not removed.postgres_pids())
 
 
