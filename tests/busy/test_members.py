@@ -52,11 +52,15 @@ def test_a_member_is_drained_and_removed(cluster: BusyCluster) -> None:
     cluster.wait_status_ok()
 
 
+def store_members(node: Node) -> list[str]:
+    return [it["name"] for it in node.rest.get("/store").json()["members"]]
+
+
 def assert_removed(cluster: BusyCluster, removed: Node) -> None:
     for node in cluster.others(removed):
         wait_until(f"{node} drops the slot", lambda: not node.query(f"SELECT FROM pg_replication_slots WHERE slot_name = '{removed.name}'"))
         wait_until(f"{node} reports no problem", lambda: not cluster.problems(node), interval=1)
-        wait_until(f"{node} no longer lists the voter", lambda: removed.name not in [it["name"] for it in node.rest.get("/store").json()["members"]])
+        assert removed.name not in store_members(node)
     wait_until("its server has stopped", lambda: not removed.postgres_pids())
 
 
@@ -77,6 +81,8 @@ def test_a_removal_survives_the_loss_of_the_leader(cluster: BusyCluster, step: s
     leader.start()
     wait_until("the removal ends", lambda: observer.rest.get("/member-change").expect(200).json()["phase"] != "running")
     assert observer.rest.get("/member-change").json()["error"] is None
+    # Unlike the command, the REST API does not wait for the store.
+    wait_until("it has no vote", lambda: all(target.name not in store_members(it) for it in cluster.others(target)))
     assert_removed(cluster, target)
     target.stop()
     cluster.nodes.remove(target)
