@@ -42,8 +42,8 @@ const HARDENING_SETTINGS: [(&str, &str); 4] = [
         "watchdog devices of other names",
     ),
     (
-        "ReadWritePaths=-/etc/postgresql -/etc/pgbouncer",
-        "Debian's configuration directories are writable",
+        "ReadWritePaths=-/etc/postgresql -/etc/pgbouncer -/etc/pgherd",
+        "the configuration directories are writable",
     ),
 ];
 
