@@ -6,9 +6,10 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 /// The cluster's keys in etcd, apart from the member keys.
-const KEYS: [&str; 11] = [
+const KEYS: [&str; 12] = [
     "initialize",
     "config",
+    "config_history",
     "leader",
     "status",
     "history",
@@ -21,6 +22,7 @@ const KEYS: [&str; 11] = [
 ];
 /// The size limit of a value.
 const VALUE_BYTES_MAX: usize = 10_000;
+const CONFIG_HISTORY_BYTES_MAX: usize = 96 << 10;
 /// A higher rate of writes per second and member indicates a write loop.
 const WRITES_MAX: f64 = 3.0;
 
@@ -180,7 +182,11 @@ fn etcd(world: &mut World) {
             .strip_prefix("members/")
             .is_some_and(|name| world.cluster.nodes.iter().any(|node| node.name == name));
         assert!(member || KEYS.contains(&key.as_str()), "unknown key: {key}");
-        assert!(*bytes < VALUE_BYTES_MAX, "{key} has {bytes} bytes");
+        let limit = match key.as_str() {
+            "config_history" => CONFIG_HISTORY_BYTES_MAX,
+            _ => VALUE_BYTES_MAX,
+        };
+        assert!(*bytes < limit, "{key} has {bytes} bytes");
     }
     let writes = world.writes_since_last_rest(revision);
     assert!(
