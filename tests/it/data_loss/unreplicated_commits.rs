@@ -211,6 +211,8 @@ fn a_stalled_standby_during_a_dcs_outage_terminates_no_session() {
             (primary.check("/primary") == Some(status)).then_some(())
         })
     };
+    // A failsafe acknowledgement from its agent would rule out a takeover.
+    standby.freeze();
     cluster.nodes.iter().for_each(Node::cut_etcd);
     standby.freeze_node();
     std::thread::scope(|scope| {
