@@ -35,24 +35,12 @@ pub(crate) fn read(
             .filter(|_| document.is_invalid_section("standby_cluster"))
             .cloned();
     };
-    let text = |key: &str, before: Option<&String>| {
-        let text = section
-            .text(key, before.cloned())
-            .map(|text| text.trim().to_owned());
-        text.filter(|text| !text.is_empty())
-    };
+    let text = |key: &str, before: Option<&String>| trimmed(&section, key, before);
     let earlier = |of: fn(&StandbySection) -> Option<&String>| before.and_then(of);
-    let host = text("host", earlier(|it| it.remote.host.as_ref()));
-    let port = section.get("port").map(|_| {
-        let port = before.map_or(DEFAULT_PORT, |it| it.remote.port);
-        read_port(&section, port)
-    });
+    let remote = address(&section, before.map(|it| &it.remote));
     let restore_command = text("restore_command", earlier(|it| it.restore_command.as_ref()));
     let read = StandbySection {
-        remote: StandbyCluster {
-            host: host.or_else(|| port.map(|_| DEFAULT_HOST.to_owned())),
-            port: port.unwrap_or(DEFAULT_PORT),
-        },
+        remote,
         slot: text("primary_slot_name", earlier(|it| it.slot.as_ref())),
         restore_command,
         archive_cleanup_command: text(
@@ -84,18 +72,28 @@ pub(crate) fn remote_site(
             .filter(|_| document.is_invalid_section("remote_site"))
             .cloned();
     };
-    let site = StandbyCluster {
-        host: section.text("host", before.and_then(|it| it.host.clone())),
-        port: read_port(&section, before.map_or(DEFAULT_PORT, |it| it.port)),
-    };
+    let site = address(&section, before);
     section.report_unknown();
     site.host.is_some().then_some(site)
 }
 
-fn read_port(section: &Section<'_>, before: u16) -> u16 {
-    section.read(&["port"], DEFAULT_PORT, before, "a port", |value| {
-        u16::try_from(whole(value)?).ok()
-    })
+fn address(section: &Section<'_>, before: Option<&StandbyCluster>) -> StandbyCluster {
+    let host = trimmed(section, "host", before.and_then(|it| it.host.as_ref()));
+    let port = section.get("port").map(|_| {
+        let before = before.map_or(DEFAULT_PORT, |it| it.port);
+        section.read(&["port"], DEFAULT_PORT, before, "a port", |value| {
+            u16::try_from(whole(value)?).ok()
+        })
+    });
+    StandbyCluster {
+        host: host.or_else(|| port.map(|_| DEFAULT_HOST.to_owned())),
+        port: port.unwrap_or(DEFAULT_PORT),
+    }
+}
+
+fn trimmed(section: &Section<'_>, key: &str, before: Option<&String>) -> Option<String> {
+    let text = section.text(key, before.cloned())?;
+    Some(text.trim().to_owned()).filter(|it| !it.is_empty())
 }
 
 impl StandbySection {

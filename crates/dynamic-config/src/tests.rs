@@ -339,7 +339,7 @@ fn rows() -> Vec<Row> {
     ));
     rows.push((
         "remote_site",
-        vec![json!({"host": "h"}), json!({"host": "h", "port": "5432"})],
+        vec![json!({"host": " h "}), json!({"host": "h", "port": "5432"})],
         vec![json!("h"), json!([]), json!({"port": "x"})],
     ));
     let networks = |key| {
