@@ -42,19 +42,21 @@ pub fn to_candidate(
             ..Verdict::hold_until(reason, until)
         });
     }
-    let skips_election = no_promotion_since(view, cluster, ended_on)
+    let skips_election = view.no_primary_since_handover(cluster)
         && has_all_wal(view, cluster, running, ended_on)
         && synchronous::ballot(view, cluster, request).is_ok();
     skips_election.then(|| acquire_once(view, now, Reason::Acquiring))
 }
 
-/// Every pgherd leader reserves a timeline before its promotion. Patroni members do not.
-fn no_promotion_since(view: &View, cluster: &Cluster, ended_on: Timeline) -> bool {
-    let latest = view
-        .history
-        .highest_timeline()
-        .max(cluster.latest_timeline());
-    latest <= Some(ended_on) && cluster.all_members_run_pgherd()
+impl View {
+    /// Every pgherd leader reserves a timeline before its promotion. Patroni members do not, and a
+    /// restored DCS may lack the reservation.
+    pub(crate) fn no_primary_since_handover(&self, cluster: &Cluster) -> bool {
+        cluster.was_handed_over()
+            && self.history.highest_timeline() <= cluster.status.ended_on
+            && cluster.all_members_run_pgherd()
+            && self.rollback().is_none()
+    }
 }
 
 /// An earlier observation is sufficient, because received WAL is not lost.

@@ -997,6 +997,26 @@ mod tests {
     }
 
     #[test]
+    fn only_a_final_handover_rules_out_an_unknown_acknowledgement() {
+        let case = || {
+            failsafe(replica().unlocked(), &["a", "b", "c"])
+                .with_cluster(|it| it.status.ended_on = Some(Timeline(1)))
+        };
+        check(case(), "Probe", "AskingPeers");
+        let promoted = || case().with_cluster(|it| it.timeline_reserved = Some(Timeline(2)));
+        check(promoted(), "Hold", "MayHavePromised");
+        let patroni = case().with_member("b", |it| {
+            (it.pgherd, it.version) = (None, Some("4.0.0".into()))
+        });
+        check(patroni, "Hold", "MayHavePromised");
+
+        let (mut view, now) = promoted().build();
+        let restored = alloc::sync::Arc::new(case().cluster);
+        view.read(restored.clone(), now);
+        assert!(!view.no_primary_since_handover(&restored));
+    }
+
+    #[test]
     fn a_failsafe_acknowledgement_keeps_a_node_out_of_the_election() {
         let case = || failsafe(replica().unlocked(), &["a", "b", "c"]);
         check(case(), "Hold", "MayHavePromised");

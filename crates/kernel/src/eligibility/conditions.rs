@@ -87,7 +87,7 @@ pub fn failsafe_ack(it: &Facts) -> Option<Verdict> {
         listed_members(it.settings, it.cluster).is_some_and(|members| members.len() > 1);
     let unknown_acks_expire_at = view.failsafe.acks().known_since + view.settings.ttl;
     // A primary that has shut down relies on no acknowledgement.
-    if has_others && !it.cluster.was_handed_over() && now < unknown_acks_expire_at {
+    if has_others && !view.no_primary_since_handover(it.cluster) && now < unknown_acks_expire_at {
         return Some(Verdict::hold_until(
             Reason::FailsafeAckUnknown,
             unknown_acks_expire_at,
