@@ -227,8 +227,11 @@ fn cause(
         && request.is_some_and(|it| it.kind() == HandoverKind::Switchover)
         && (member.is_some() || !was_serving || cluster.lock_end.is_some());
     let is_shutdown = last_known.is_some_and(|it| it.doc.shutting_down);
-    let has_released =
-        was_handed_over || (key.name == view.me.name && view.leadership.has_released());
+    // A standby leader writes no end marker either.
+    let is_standby_leader = lease_is_alive && view.settings.standby_cluster.is_some();
+    let has_released = was_handed_over
+        || is_standby_leader
+        || (key.name == view.me.name && view.leadership.has_released());
     if !has_released && !is_patroni_switchover {
         let kept_lock = lease_is_alive && (was_serving || health.has_failed || health.keeps_lock);
         if is_replaced && kept_lock && view.settings.allows_early_failover() {

@@ -245,6 +245,15 @@ fn the_cause_distinguishes_failures_from_planned_changes() {
         leader(cluster).state = "crashed".into();
     };
     assert_eq!(cause(25, crashed), FailoverCause::SteppedDown);
+    let mut site = Standby::with_lease_left(25);
+    site.view.settings.standby_cluster = Some(pgherd_types::StandbyCluster {
+        host: None,
+        port: 5432,
+    });
+    assert_eq!(
+        site.reads(1000, |it| it.leader = None).cause(),
+        FailoverCause::SteppedDown
+    );
     let died_during_switchover = |cluster: &mut Cluster| {
         switchover(cluster);
         lease_ends(cluster);
