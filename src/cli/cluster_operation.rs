@@ -33,6 +33,11 @@ pub async fn request(
     let mut cause = err!("the cluster has no member");
     for member in leader_first(cluster) {
         match session.rest.call_verified(member, request.clone()).await {
+            Ok(response) if matches!(response.status, 404 | 501) => bail!(
+                "the agent of {} does not support this command",
+                member.name,
+                hint = "upgrade pgherd on all machines first"
+            ),
             Ok(response) => {
                 let document: ClusterOperationAccepted =
                     serde_json::from_str(&response.body).unwrap_or_default();
