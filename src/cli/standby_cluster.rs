@@ -5,6 +5,7 @@
 use super::console::{Outcome, Stop, Verdict};
 use super::session::{Session, settings_of};
 use clap::Args;
+use pgherd_api_client::printable;
 use pgherd_types::{Cluster, MemberName, Role, bail, err};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
@@ -130,6 +131,15 @@ impl Change {
         }
         if is_failed_site && !force {
             session.console.warn("the members will be rewound, which discards the commits that the other site has not received");
+        }
+        let trouble = cluster
+            .leader_member()
+            .and_then(|it| it.doc.trouble.as_ref());
+        if let Some(cause) = trouble.filter(|_| self.role == Role::Primary) {
+            session.console.warn(err!(
+                "the standby leader may lack commits of the other site: {}",
+                printable(cause.cause())
+            ));
         }
         let action = self.action;
         if !force
