@@ -1,6 +1,7 @@
 //! Standby clusters: the initial clone, loss of the standby leader, switchover between sites, and
 //! divergence from the upstream cluster.
 
+use crate::scenario::is_writable;
 use crate::support::*;
 use pgherd_testkit::node::Node;
 use pgherd_testkit::patroni_strings as patroni;
@@ -333,4 +334,23 @@ fn a_cluster_that_followed_an_archive_resumes_archiving_after_promotion() {
         node.try_sql(&archived).ok()?.pop()
     });
     assert_eq!(failed, "0");
+}
+
+#[test]
+fn a_site_starts_no_primary_beside_one_on_an_earlier_timeline() {
+    let (mut near, far, leader) = pair(1);
+    configure(
+        &near,
+        json!({"remote_site": {"host": "127.0.0.1", "port": far.nodes[leader].pg_port}}),
+    );
+    near.nodes[0].terminate();
+    far.run(leader, &["promote-cluster", "--force"]);
+    near.keys().put("timeline", b"5000", 0);
+    let node = &mut near.nodes[0];
+    let mark = node.log_mark();
+    node.start();
+    eventually(PATIENCE, "the site finds the other primary", || {
+        assert!(!is_writable(node), "split-brain");
+        node.logged_since(mark, "this site starts no primary")
+    });
 }
