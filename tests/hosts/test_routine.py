@@ -35,7 +35,7 @@ def install(reader: Reader, server: Server, unused: str = "postgresql etcd") -> 
 
 
 def wait_ok(server: Server, replicas: int = 2) -> None:
-    wait_until("the status is OK", lambda: f"with {replicas} replicas" in server.check(f"{PGHERD} status"), STATE_TIMEOUT, 1)
+    wait_until("the status is OK", lambda: f"with {replicas} replica" in server.check(f"{PGHERD} status"), STATE_TIMEOUT, 1)
 
 
 def application(server: Server, scratch_dir: Path) -> str:
@@ -115,6 +115,29 @@ def test_rotating_the_secrets_and_changing_the_networks(reader: Reader, new_serv
         pg1.check(f"{PGHERD} edit-config --allow 10.0.0.128/25 --force")
         wait_until("the network is admitted", lambda: not connection_error(dsn))
     assert not missing_rows(dsn, writer.acks)
+
+
+def test_a_power_cycle_a_new_witness_and_a_bug_report(reader: Reader, new_server: NewServer, scratch_dir: Path) -> None:
+    dsn, servers = create_cluster(reader, scratch_dir), list(reader.servers.values())
+    pg1 = servers[0]
+    # No wait of this test outlasts the lease.
+    pg1.check(f"{PGHERD} edit-config --force -s ttl=900")
+    with writing(dsn) as writer:
+        for server in servers:
+            server.check("systemctl stop pgherd")
+        for server in servers:
+            server.reboot()
+        wait_ok(pg1)
+        witness = install(reader, new_server(4))
+        reader.run("pg1", f"{PGHERD} join-token pg4=10.0.0.4 --witness")
+        reader.run("pg4", "pgherd init --join && systemctl start pgherd-witness")
+        wait_until("the witness votes", lambda: witness.check("curl -fs localhost:8008/store").count('"voter"') == 4, STATE_TIMEOUT, 1)
+        wait_ok(pg1)
+        pg1.check(f"{PGHERD} member remove pg3 --force")
+        wait_ok(pg1, 1)
+    assert not missing_rows(dsn, writer.acks)
+    pg1.run("sudo pgherd doctor --bundle")
+    assert "shutdown complete" in pg1.check("tar -xOf pgherd-report.tar pgherd-report/journal.log")
 
 
 def connection_error(dsn: str) -> str:

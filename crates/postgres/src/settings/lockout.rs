@@ -256,4 +256,15 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn the_other_site_cannot_be_locked_out() {
+        let options = PostgresOptions::new("a".into(), "", Path::new(""));
+        let [before, after] = [&["10.0.0.4"][..], &[]].map(|allowed| {
+let section = serde_json::json!({"pg_hba": ["host all all all md5"], "allowed_networks": allowed});
+serde_json::json!({"remote_site": {"host": "10.0.0.4"}, "postgresql": section}).to_string()
+});
+        let check = |old, new| lockouts(Some(&options), &Cluster::default(), old, new).len();
+        assert_eq!((check(&before, &after), check(&after, &before)), (1, 0));
+    }
 }
