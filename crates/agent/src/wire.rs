@@ -2,12 +2,12 @@
 //!
 //! The order matters: PostgreSQL must never accept writes on this node without a fence.
 
-mod adoption;
 mod binaries;
 mod credential_files;
 mod file_checks;
 mod mounts;
 mod options;
+mod owed_restart;
 mod prepared;
 mod rehearsal;
 mod reload_report;
@@ -313,7 +313,7 @@ async fn serve(
     }
     let marker = state_dir.join(pgherd_state_file::names::ADOPTION_RESTART);
     if let Some(node) = requests.node_request.clone().filter(|_| marker.exists()) {
-        task::spawn(adoption::restart_once(marker, status.clone(), node));
+        task::spawn(owed_restart::restart_once(marker, status.clone(), node));
     }
     let _ = shared_requests.set(Requests {
         store: managed_store,
