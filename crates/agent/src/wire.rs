@@ -8,6 +8,7 @@ mod file_checks;
 mod mounts;
 mod options;
 mod owed_restart;
+mod pod;
 mod prepared;
 mod rehearsal;
 mod reload_report;
@@ -41,6 +42,7 @@ use pgherd_messages::coordinator::ShutdownRequested;
 use pgherd_messages::events::EventFeed;
 use pgherd_messages::node::ReloadRequested;
 use pgherd_messages::pooler_keeper::FinishPoolers;
+use pgherd_node_config::dcs::Dcs;
 use pgherd_node_config::{NodeSettings, Source, WitnessSettings};
 use pgherd_postgres::{Postgres, PostgresOptions, cached_dynamic, open_directory_at_exit};
 use pgherd_postmaster::find_postmaster;
@@ -286,6 +288,7 @@ async fn serve(
     let reload_config = reload_config
         .await
         .map_err(|_| "could not start the agent's components".to_owned())?;
+    let is_pod = matches!(settings.dcs, Dcs::Kubernetes(_));
     let owner = SettingsOwner::new(
         source.clone(),
         (settings, certificates),
@@ -347,6 +350,9 @@ async fn serve(
         None => log::info!("stop requested: shutting down"),
     }
     service_manager::stopping();
+    if is_pod && name_taken.is_none() {
+        pod::await_switchover(&published_status).await;
+    }
     let (requested_at, status) = (Instant::now(), published_status.load_full());
     shutdown.do_send(ShutdownRequested);
     let _ = done.await;

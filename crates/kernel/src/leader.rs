@@ -14,3 +14,4 @@ pub mod stale_data;
 pub mod step_down;
 mod successor_host;
 pub mod switchover;
+pub mod terminating;

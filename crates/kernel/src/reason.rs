@@ -229,6 +229,8 @@ pub enum Reason {
     /// After a failover to another site, the leader requests a switchover to a member in the former
     /// primary's site.
     ReturningToSite { site: String, candidate: MemberName },
+    /// The leader's Pod is being deleted, so it requests a switchover.
+    PodTerminating { candidate: MemberName },
     /// This node defers to an equally advanced member with a higher `failover_priority`.
     PeerPreferred {
         peer: MemberName,

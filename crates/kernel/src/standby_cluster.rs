@@ -20,7 +20,7 @@
 //! A promotion skips the timeline IDs that the source may have used (`lineage`). PostgreSQL
 //! then refuses to stream to a member on one of them.
 
-use crate::leader::switchover;
+use crate::leader::{switchover, terminating};
 use crate::lineage::divergence;
 use crate::replica::{diverged, upstream};
 use crate::state::dcs_rollback::ClusterRole;
@@ -43,6 +43,7 @@ pub fn leading(view: &View, cluster: &Cluster, running: &RunningServer, at: Now)
         };
     }
     switchover::requested(view, cluster, running, at)
+        .or_else(|| terminating::request_switchover(view, cluster, now))
         .unwrap_or_else(|| follow_remote(view, running, now))
 }
 

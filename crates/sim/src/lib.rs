@@ -36,6 +36,7 @@ pub mod node;
 pub mod operations;
 pub mod operator;
 pub mod outages;
+mod pod_deletion;
 pub mod poolers;
 pub mod postgres;
 pub mod remote;

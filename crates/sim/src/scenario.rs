@@ -72,6 +72,8 @@ pub struct Setup {
     pub has_user_slot: bool,
     /// A rolling restart or a major upgrade.
     pub operation: Option<Workload>,
+    /// Pods keep being marked for deletion, but no kubelet stops them.
+    pub deletes_pods: bool,
     /// Set in runs with a single fault.
     pub cost_limit: Option<CostLimit>,
     /// The fault at this time hits the primary, and no other member is impaired (L10, L12).
@@ -410,6 +412,7 @@ impl Setup {
             first_leader: None,
             has_user_slot: false,
             operation: None,
+            deletes_pods: false,
             cost_limit: None,
             ends_early: false,
             outage_at: None,

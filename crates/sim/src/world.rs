@@ -783,6 +783,7 @@ impl World {
     fn client(&mut self) {
         self.push(self.now + self.setup.write_every, Ev::Client);
         self.operator_tick();
+        self.pod_deletion_tick();
         self.remote_ticks();
         self.status_replies();
         self.foreign_receiver_tick();

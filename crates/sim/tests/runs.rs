@@ -67,6 +67,19 @@ mod explore_sample {
     }
 
     #[test]
+    fn the_deletion_of_pods_violates_no_invariant() {
+        let summary = explore(1..101, 3, |seed| Setup {
+            deletes_pods: true,
+            ..Setup::draw(seed)
+        });
+        assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+        assert_eq!(
+            summary.missing(["reason:PodTerminating".to_owned()]),
+            [""; 0]
+        );
+    }
+
+    #[test]
     fn member_changes_survive_a_fault_at_every_step() {
         let summary = explore(1..201, 3, Setup::with_member_change);
         assert!(summary.failures.is_empty(), "{:#?}", summary.failures);

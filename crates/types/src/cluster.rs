@@ -5,7 +5,7 @@ use crate::{
     MemberDoc, MemberName, MemberRecords, Revision, Role, ServerPhase, Settings, SyncSeen,
     SystemId, Timeline, TimelineCause, TimelineOrigin, Upgrade, WalPadding,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The `initialize` key.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -136,6 +136,8 @@ pub struct Cluster {
     pub operation_revision: Option<Revision>,
     /// `member_records`, a pgherd extension.
     pub records: MemberRecords,
+    /// On Kubernetes, the members whose Pods are being deleted.
+    pub terminating: BTreeSet<MemberName>,
 }
 
 impl Cluster {
@@ -267,6 +269,15 @@ impl Cluster {
             .max(self.timeline_reserved)
             .max(self.restored_timeline())
     }
+    /// The members that could replace this leader because its Pod is being deleted.
+    pub fn successors_of_terminating(&self, leader: &MemberName) -> impl Iterator<Item = &Member> {
+        let applies = self.is_led_by(leader) && self.terminating.contains(leader);
+        self.members.values().filter(move |it| {
+            let stays = !self.terminating.contains(&it.name) && !it.doc.shutting_down;
+            applies && stays && it.doc.tags.allows_promotion()
+        })
+    }
+
     /// Whether the last primary has shut down and released the lock, and no promotion has begun since.
     pub fn was_handed_over(&self) -> bool {
         self.status.ended_on.is_some() && self.latest_timeline() <= self.status.ended_on

@@ -153,6 +153,8 @@ impl Cache {
         {
             self.pod_deleted(pod);
         }
+        let begins_to_terminate = object.as_ref().is_some_and(|it| it.is_terminating)
+            && before.as_ref().is_some_and(|it| !it.object.is_terminating);
         let before = before.map(|entry| entry.keys).unwrap_or_default();
         let previous = |key: &Key| before.iter().find(|it| it.key.name == key.name);
         let decoded = object.iter().flat_map(|object| keys::decode(&id, object));
@@ -165,7 +167,7 @@ impl Cache {
                     && old.has_expired(now) == new.has_expired(now)
             })
         };
-        if keys.len() != before.len() || !keys.iter().all(is_unchanged) {
+        if begins_to_terminate || keys.len() != before.len() || !keys.iter().all(is_unchanged) {
             self.index = version.max(self.index + 1);
         }
         if let Some(object) = object {

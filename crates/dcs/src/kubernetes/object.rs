@@ -111,6 +111,7 @@ pub(super) struct Object {
     pub written_at: BTreeMap<String, WallTime>,
     pub pod_ip: Option<String>,
     pub node_name: Option<String>,
+    pub is_terminating: bool,
 }
 
 impl Object {
@@ -131,6 +132,7 @@ impl Object {
             written_at: write_times(&metadata["managedFields"]),
             pod_ip: text(&document["status"]["podIP"]),
             node_name: text(&document["spec"]["nodeName"]),
+            is_terminating: metadata["deletionTimestamp"].is_string(),
         })
     }
 

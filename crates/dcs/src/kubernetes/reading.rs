@@ -173,6 +173,8 @@ impl Kubernetes {
         cluster.status_is_leaders = cluster.leader.is_some()
             && self.successor().is_none()
             && (cache.object(&Id::Leader)).is_some_and(keys::status_is_leaders);
+        let terminating = cache.objects(Kind::Pods).filter(|it| it.is_terminating);
+        cluster.terminating = terminating.map(|it| it.name.as_str().into()).collect();
         Reading {
             changed_at: match keys.is_empty() {
                 true => ChangeIndex::default(),

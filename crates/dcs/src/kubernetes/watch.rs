@@ -166,7 +166,7 @@ impl ObjectWatch {
             changed += 1;
             moved += usize::from(existed && has_moved);
         }
-        // If no key differs, an expired key has been renewed.
+        // If no key differs, an expired key has been renewed, or a Pod is being deleted.
         let can_wait = changed > 0 && moved == changed && keys.len() == self.keys.len();
         (self.reported, self.keys) = (index, keys);
         Ok(Some(WatchEvent { index, can_wait }))

@@ -82,12 +82,12 @@ pub fn return_after_failover(view: &View, cluster: &Cluster, now: Instant) -> Op
     ))
 }
 
-fn best<'c>(members: impl Iterator<Item = &'c Member>) -> Option<&'c Member> {
+pub(super) fn best<'c>(members: impl Iterator<Item = &'c Member>) -> Option<&'c Member> {
     members.max_by_key(|it| (it.doc.tags.priority(), it.doc.replay_lsn))
 }
 
 /// An operator's concurrent request is not overwritten.
-fn request(view: &View, candidate: &Member, seen: Option<Revision>) -> DcsWrite {
+pub(super) fn request(view: &View, candidate: &Member, seen: Option<Revision>) -> DcsWrite {
     DcsWrite::SetFailover {
         request: FailoverKey {
             leader: Some(view.me.name.clone()),

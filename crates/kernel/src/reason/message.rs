@@ -502,6 +502,9 @@ impl Reason {
                 "following a different leader because i am not the healthiest node: {peer} has \
                  equally tolerable WAL position and is in the preferred site"
             ),
+            Self::PodTerminating { candidate } => {
+                err!("this Pod is being deleted; requesting a switchover to {candidate}")
+            }
             Self::ReturningToSite { site, candidate } => err!(
                 "requesting a switchover to {candidate}, so that the primary stays in site {site}"
             ),
