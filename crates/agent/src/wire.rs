@@ -314,9 +314,8 @@ async fn serve(
         };
         rotation::start(rotator, feed.clone(), link.clone(), reload.clone());
     }
-    let marker = state_dir.join(pgherd_state_file::names::ADOPTION_RESTART);
-    if let Some(node) = requests.node_request.clone().filter(|_| marker.exists()) {
-        task::spawn(owed_restart::restart_once(marker, status.clone(), node));
+    if let Some(node) = &requests.node_request {
+        owed_restart::spawn(&state_dir, &status, node);
     }
     let _ = shared_requests.set(Requests {
         store: managed_store,
@@ -350,6 +349,9 @@ async fn serve(
         None => log::info!("stop requested: shutting down"),
     }
     service_manager::stopping();
+    if reaper::is_needed() {
+        owed_restart::container_stops(&state_dir, &published_status.load());
+    }
     if is_pod && name_taken.is_none() {
         pod::await_switchover(&published_status).await;
     }

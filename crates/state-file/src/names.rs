@@ -78,6 +78,8 @@ pub const POSTGRES_LOG: &str = "postgres.log";
 pub const OLD_POSTGRES_LOG: &str = "postgres.log.1";
 /// Created by `pgherd init --adopt`; exists until the agent has restarted the adopted server.
 pub const ADOPTION_RESTART: &str = "adoption_restart";
+/// A container has stopped in maintenance mode; exists until the next one has started PostgreSQL.
+pub const CONTAINER_RESTART: &str = "container_restart";
 /// Exists until a promotion has finished.
 pub const PROMOTING: &str = "promoting";
 /// The value that pgherd has set for this parameter.

@@ -35,6 +35,7 @@ pub fn me(settings: &NodeSettings, fingerprint: Option<String>, upgrade: Upgrade
             .replica_methods
             .iter()
             .any(|method| method.no_leader),
+        owns_container: crate::reaper::is_needed(),
         slot: None,
         predecessor: None,
         early_failover: settings.dcs.capabilities().takeover,

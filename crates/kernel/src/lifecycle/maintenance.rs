@@ -566,4 +566,13 @@ mod tests {
         let case = paused(primary()).with_view(|v| v.shutdown = Some(Instant::from_millis(59_000)));
         check(case, "Exit", "LeftPaused");
     }
+
+    #[test]
+    fn a_server_that_would_die_with_its_container_is_shut_down() {
+        let case = paused(primary()).with_view(|v| {
+            v.shutdown = Some(Instant::from_millis(59_000));
+            v.me.owns_container = true;
+        });
+        assert_eq!(case.decide().1.reason.id(), "ShuttingDown");
+    }
 }

@@ -27,7 +27,7 @@ const PROMOTION_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The next step of the shutdown.
 pub fn shut_down(view: &View, now: Instant) -> Verdict {
-    if view.settings.pause && view.operation.is_none() {
+    if view.server_outlives_agent() && view.operation.is_none() {
         return Verdict::act(Action::Exit, Reason::LeftPaused);
     }
 

@@ -268,7 +268,7 @@ fn of_action(view: &View, action: Action, now: Instant) -> Option<Command> {
         },
         Action::Write(write) => of_write(view, write),
         Action::Exit if view.shutdown.is_some() => Command::Exit(Exit::Requested {
-            bequeathed: view.leader_grant().filter(|_| view.settings.pause),
+            bequeathed: view.leader_grant().filter(|_| view.server_outlives_agent()),
         }),
         Action::Exit => Command::Exit(Exit::CannotManage),
     })

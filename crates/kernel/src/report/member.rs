@@ -94,7 +94,7 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         stall: (view.leader_change.loss.as_ref())
             .and_then(|loss| loss.stall)
             .filter(|it| view.settings.early_failover_timeout.as_secs() < it.tolerated_by_s()),
-        shutting_down: view.shutdown.is_some() && !view.settings.pause,
+        shutting_down: view.shutdown.is_some() && !view.server_outlives_agent(),
         commits_wait: view.settings.sync_mode() != SyncMode::Off && view.server.commits_wait(),
         slot: Some(view.me.slot_name()),
         certificates: view.me.certificates.clone(),
@@ -220,7 +220,7 @@ pub fn leads_until(view: &View, now: Instant) -> Option<Instant> {
     let LeaderLock::Held { until } = view.lock(now) else {
         return None;
     };
-    let leaves = view.shutdown.is_some() && !view.settings.pause;
+    let leaves = view.shutdown.is_some() && !view.server_outlives_agent();
     let awaits_restart = view.service.needs_restart_since().is_some() && !view.settings.pause;
     let stops = phase(view) == ServerPhase::Stopping || awaits_restart;
     let serves = view.serving().is_some();

@@ -62,6 +62,8 @@ pub struct Me {
     pub custom_bootstrap: bool,
     /// A replica creation method is configured that works without a leader.
     pub can_restore: bool,
+    /// The agent is the first process of a container, so PostgreSQL cannot outlive it.
+    pub owns_container: bool,
     /// The name of this node's replication slot, if it is not the default.
     pub slot: Option<String>,
     /// The lease of the previous agent with this name, which has certainly exited. Its member key
@@ -362,6 +364,10 @@ impl View {
                 && l.lease.is_some()
                 && l.lease == self.lease.current.map(|g| g.lease)
         })
+    }
+    /// Whether the agent exits without stopping PostgreSQL.
+    pub(crate) fn server_outlives_agent(&self) -> bool {
+        self.settings.pause && !self.me.owns_container
     }
     /// The unrepaired rollback of the DCS, if any. A standby cluster has no commits of its own.
     pub fn rollback(&self) -> Option<&Rollback> {
