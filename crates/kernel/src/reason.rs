@@ -406,6 +406,8 @@ pub enum Reason {
     /// This node is waiting for a leader to bootstrap the cluster or to become available for
     /// cloning.
     WaitingForLeaderToBootstrap,
+    /// The DCS describes a database that no running member has, so no new one is created.
+    DatabaseMissing,
     /// A stopped standby is not started, because the DCS has no `initialize` key and its data may be outdated.
     UnregisteredStandby,
     /// This node is trying to acquire the `initialize` key in order to bootstrap a new cluster.

@@ -702,6 +702,13 @@ impl Reason {
                 hint = "start pgherd on the primary or, if no member has newer data, start this \
                         standby with pg_ctl so that it can be promoted"
             ),
+            Self::DatabaseMissing => err!(
+                "waiting for leader to bootstrap: {store} still describes a database, but the data \
+                 directories of all running members are empty",
+                hint = "start a member that has the data; if all volumes are lost, run pgherd \
+                        remove with the cluster's name, which lets the members create a new \
+                        database, or restore the configured backup"
+            ),
             Self::WaitingForLeaderToBootstrap => err!(
                 "waiting for leader to bootstrap",
                 hint = "if this persists, start a member that has data or, for a new cluster, add \

@@ -5,7 +5,7 @@ use crate::replica::source::{Source, is_in_sync_key};
 use crate::steps::{await_retry, release_once, start_unless_failing, write_once};
 use crate::verdict::Verdict;
 use crate::{Reason, View};
-use pgherd_types::{Cluster, ControlData, DcsWrite, Initialize, Instant, Operation, Server};
+use pgherd_types::{Cluster, ControlData, DcsWrite, Initialize, Instant, Operation, Role, Server};
 
 /// The data directory is empty.
 pub fn empty(view: &View, cluster: &Cluster, now: Instant) -> Verdict {
@@ -38,8 +38,17 @@ pub fn empty(view: &View, cluster: &Cluster, now: Instant) -> Verdict {
         (None, None | Some(Initialize::Done(_))) if view.me.can_restore => {
             restore(view, cluster, now)
         }
+        (None, Some(Initialize::Done(_))) if has_lost_database(cluster) => {
+            Verdict::hold(Reason::DatabaseMissing)
+        }
         _ => waiting(view),
     }
+}
+
+/// A member that is down may still have the data, so only an operator can give it up.
+fn has_lost_database(cluster: &Cluster) -> bool {
+    let mut members = cluster.members.values();
+    !cluster.status.optime.is_zero() && members.all(|it| it.doc.role == Some(Role::Uninitialized))
 }
 
 fn waiting(view: &View) -> Verdict {
@@ -344,5 +353,20 @@ mod tests {
             |case: Case| case.with_cluster(|c| c.initialize = Some(Initialize::Done(SystemId(5))));
         check(foreign(replica().stopped()), "Hold", "ForeignData");
         check(foreign(replica().unlocked()), "Hold", "ForeignData");
+    }
+
+    #[test]
+    fn a_lost_database_is_reported_and_not_replaced() {
+        let case = replica().unlocked().empty().with_cluster(|cluster| {
+            cluster.status.optime = pgherd_types::Lsn(1);
+            for member in cluster.members.values_mut() {
+                member.doc.role = Some(pgherd_types::Role::Uninitialized);
+            }
+        });
+        check(
+            case.with_view(|it| it.me.can_bootstrap = true),
+            "Hold",
+            "DatabaseMissing",
+        );
     }
 }

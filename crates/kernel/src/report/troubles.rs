@@ -91,6 +91,7 @@ fn trouble(view: &View, reason: &Reason) -> Option<Error> {
         | Reason::StartHeldUp { .. }
         | Reason::CrashBackoff { .. }
         | Reason::DataPrecedesRestore
+        | Reason::DatabaseMissing
         | Reason::WalRemoved { .. }
         | Reason::WalLost { .. }
         | Reason::DcsRolledBack { .. }
