@@ -50,6 +50,11 @@ pub fn described(reading: Reading) -> Described {
                     "whether the lag counts replayed or received WAL",
                     one_of(&["apply", "write"]),
                 ),
+                query(
+                    "takeover",
+                    "whether a replica must be able to replace a running leader",
+                    one_of(&["true", "false"]),
+                ),
             ]),
         Reading::Status => Described::reading(
             "The status of the node",
