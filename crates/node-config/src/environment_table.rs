@@ -170,6 +170,16 @@ pub const TABLE: &[Group] = &[
         names: DATABASE_LOGIN,
     },
     Group {
+        prefix: "PATRONI_APPLICATION_",
+        path: &["postgresql", "authentication", "application"],
+        names: &[("USERNAME", Text), ("PASSWORD", Text)],
+    },
+    Group {
+        prefix: "PATRONI_POSTGRESQL_TLS_",
+        path: &["postgresql", "tls"],
+        names: &[("CA_KEYS", List)],
+    },
+    Group {
         prefix: "PATRONI_ETCD3_",
         path: &["etcd3"],
         names: ETCD,
