@@ -11,12 +11,19 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use pgherd_types::Result;
 use pkcs8::der::pem::{self, LineEnding};
 use rcgen::{
-    CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyIdMethod, KeyPair,
-    PKCS_ECDSA_P256_SHA256, SanType,
+    CertificateParams, DistinguishedName, DnType, DnValue, ExtendedKeyUsagePurpose, KeyIdMethod,
+    KeyPair, PKCS_ECDSA_P256_SHA256, SanType,
 };
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use sha2::{Digest, Sha256};
 use std::net::IpAddr;
+use x509_cert::der::asn1::{Any, ObjectIdentifier, OctetString};
+use x509_cert::der::{Decode, Encode, Tag, Tagged};
+use x509_cert::ext::pkix::SubjectKeyIdentifier;
+use x509_cert::spki::AlgorithmIdentifier;
+
+const EC_PUBLIC_KEY: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.2.1");
+const P256: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.3.1.7");
 
 /// `Debug` shows only the name.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
@@ -40,15 +47,15 @@ impl PostgresCa {
     pub fn parse(text: &str) -> Option<Self> {
         let text: String = text.split_whitespace().collect();
         let (key, certificate) = text.split_once('.')?;
-        let key = BASE64.decode(key).ok()?;
+        let key = as_pkcs8(BASE64.decode(key).ok()?)?;
         let certificate = CertificateDer::from(BASE64.decode(certificate).ok()?);
         let pair = key_pair(&key).ok()?;
         let anchor = webpki::anchor_from_trusted_cert(&certificate).ok()?;
         let name = common_name(&pair);
-        let is_own = anchor.subject.ends_with(name.as_bytes())
-            && anchor
-                .subject_public_key_info
-                .ends_with(pair.public_key_raw());
+        issuer_parameters(&certificate)?;
+        let is_own = anchor
+            .subject_public_key_info
+            .ends_with(pair.public_key_raw());
         let certificate = pem::encode_string("CERTIFICATE", LineEnding::LF, &certificate).ok()?;
         is_own.then_some(Self {
             name,
@@ -77,7 +84,9 @@ impl PostgresCa {
             leaf.subject_alt_names.push(SanType::DnsName(text));
         }
         let ca_key = key_pair(&self.key)?;
-        let ca = rcgen::Issuer::new(parameters(&ca_key), ca_key);
+        let stored = pem::decode_vec(self.certificate.as_bytes()).ok();
+        let parameters = stored.and_then(|(_, der)| issuer_parameters(&der));
+        let ca = rcgen::Issuer::new(parameters.ok_or("the CA certificate is invalid")?, ca_key);
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
         let certificate = leaf.signed_by(&key, &ca).map_err(failed)?;
         Ok(certificate.pem() + &key.serialize_pem())
@@ -89,7 +98,47 @@ fn key_pair(der: &[u8]) -> Result<KeyPair> {
         .map_err(failed)
 }
 
-/// The name and the key identifier must match the stored certificates in every release.
+/// Helm generates keys in the format of SEC 1.
+fn as_pkcs8(key: Vec<u8>) -> Option<Vec<u8>> {
+    if key_pair(&key).is_ok() {
+        return Some(key);
+    }
+    let algorithm = AlgorithmIdentifier {
+        oid: EC_PUBLIC_KEY,
+        parameters: Some(P256),
+    };
+    let fields = [
+        0_u8.to_der().ok()?,
+        algorithm.to_der().ok()?,
+        OctetString::new(key).ok()?.to_der().ok()?,
+    ];
+    Any::new(Tag::Sequence, fields.concat()).ok()?.to_der().ok()
+}
+
+/// The name and the key identifier by which a server's certificate refers to this one.
+fn issuer_parameters(certificate: &[u8]) -> Option<CertificateParams> {
+    let fields = x509_cert::Certificate::from_der(certificate)
+        .ok()?
+        .tbs_certificate;
+    let (_, id) = fields.get::<SubjectKeyIdentifier>().ok()??;
+    let mut parameters = ca_parameters();
+    parameters.key_identifier_method = KeyIdMethod::PreSpecified(id.0.into_bytes());
+    parameters.distinguished_name = DistinguishedName::new();
+    for attribute in fields.subject.0.iter().flat_map(|it| it.0.iter()) {
+        let text = str::from_utf8(attribute.value.value()).ok()?;
+        let value = match attribute.value.tag() {
+            Tag::PrintableString => DnValue::PrintableString(text.try_into().ok()?),
+            Tag::Utf8String => text.into(),
+            _ => return None,
+        };
+        let oid = Vec::from_iter(attribute.oid.arcs().map(u64::from));
+        parameters
+            .distinguished_name
+            .push(DnType::from_oid(&oid), value);
+    }
+    Some(parameters)
+}
+
 fn parameters(key: &KeyPair) -> CertificateParams {
     let mut parameters = ca_parameters();
     parameters.distinguished_name = name(DnType::CommonName, &common_name(key));
