@@ -60,6 +60,7 @@ lint: ## check formatting, lints, types and dependencies
 	$(CARGO) clippy --package pgherd -- -D warnings # as released: without the feature `simulation`
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps
 	sh scripts/lint-scripts
+	sh scripts/manifests --check
 	CARGO="$(CARGO)" sh scripts/lint-dependencies
 
 deps: ## install PostgreSQL, etcd, HAProxy and PgBouncer from Debian's packages

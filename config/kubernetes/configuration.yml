@@ -1,3 +1,4 @@
+# Generated from config/helm by scripts/manifests.
 # The agents' configuration file. Names, addresses and passwords come from the StatefulSet's
 # environment. This ConfigMap must not have the cluster's labels, or `pgherd remove` deletes it.
 apiVersion: v1
@@ -20,19 +21,25 @@ data:
         superuser: {username: postgres}
         replication: {username: replicator}
       pg_hba:
-        - local all all peer
+        - local all all peer map=container
         - host all all all scram-sha-256
         - host replication replicator all scram-sha-256
+      # The container's only user can have any name.
+      pg_ident:
+        - container /. postgres
+    watchdog:
+      mode: "off"
     bootstrap:
       initdb:
         - encoding: UTF8
         - data-checksums
       # Applies to a new cluster only. Change it later with `pgherd edit-config`.
       dcs:
-        synchronous_mode: true
+        synchronous_mode: quorum
         # The primary stays writable while the API server is unavailable.
         failsafe_mode: true
+        failover_consumer_slots: true
+        analyze_after_promotion: true
         postgresql:
           use_pg_rewind: true
-    watchdog:
-      mode: "off"
+          parameters: {"password_encryption":"scram-sha-256","restart_after_crash":"off"}

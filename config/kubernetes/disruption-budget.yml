@@ -1,3 +1,4 @@
+# Generated from config/helm by scripts/manifests.
 # Draining nodes evicts one member at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -8,4 +9,4 @@ spec:
   selector:
     matchLabels:
       application: pgherd
-      cluster-name: demo
+      cluster-name: "demo"

@@ -1,3 +1,4 @@
+# Generated from config/helm by scripts/manifests.
 # The agent's permissions. With `use_endpoints: true`, replace `configmaps` with `endpoints`, and
 # also allow `create` on `services`.
 apiVersion: v1

@@ -1,4 +1,4 @@
-# A cluster of three members. It needs the Secret `demo-passwords`; see docs/operate/kubernetes.md.
+# Generated from config/helm by scripts/manifests.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -6,27 +6,37 @@ metadata:
 spec:
   replicas: 3
   serviceName: demo-pods
-  # A replica is not ready without a primary, so an ordered start could wait forever.
+  # An election can need every member, so an ordered start could wait forever.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
       application: pgherd
-      cluster-name: demo
+      cluster-name: "demo"
   template:
     metadata:
+      annotations:
+        checksum/configuration: 9dfe93b4ab10e8a43378ed78edf2de1199b817ecd59c1cb3418ac54cca7ca11a
       labels:
         application: pgherd
-        cluster-name: demo
+        cluster-name: "demo"
     spec:
       serviceAccountName: demo
+      securityContext:
+        fsGroup: 999
+        fsGroupChangePolicy: OnRootMismatch
+        runAsNonRoot: true
+        seccompProfile:
+          type: RuntimeDefault
       # Time for the switchover and the shutdown checkpoint.
       terminationGracePeriodSeconds: 120
-      securityContext:
-        # Any group makes a new volume writable for the image's user.
-        fsGroup: 999
-        # The default makes the data directory group-writable at each mount, which PostgreSQL rejects.
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              application: pgherd
+              cluster-name: "demo"
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -34,42 +44,44 @@ spec:
               labelSelector:
                 matchLabels:
                   application: pgherd
-                  cluster-name: demo
+                  cluster-name: "demo"
       containers:
         - name: pgherd
-          # Built by `make package FORMAT=image`. Replace it with the name in your registry.
-          image: pgherd
+          image: "pgherd"
           securityContext:
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}
-          ports:
-            - {name: postgresql, containerPort: 5432}
-            - {name: rest-api, containerPort: 8008}
           env:
+            # For psql, because the container's user can have any name.
+            - name: PGUSER
+              value: postgres
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
-            - name: PATRONI_SCOPE
-              value: demo
-            # The member name must be the name of the Pod.
-            - name: PATRONI_NAME
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - name: PATRONI_KUBERNETES_NAMESPACE
-              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             # With IPv6, write "[$(POD_IP)]:8008" and "[$(POD_IP)]:5432".
             - name: PATRONI_RESTAPI_CONNECT_ADDRESS
               value: $(POD_IP):8008
             - name: PATRONI_POSTGRESQL_CONNECT_ADDRESS
               value: $(POD_IP):5432
+            - name: PATRONI_SCOPE
+              value: "demo"
+            # The member name must be the name of the Pod.
+            - name: PATRONI_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: PATRONI_KUBERNETES_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - name: PATRONI_RESTAPI_USERNAME
               value: admin
             - name: PATRONI_RESTAPI_PASSWORD
-              valueFrom: {secretKeyRef: {name: demo-passwords, key: restapi}}
+              valueFrom: {secretKeyRef: {name: "demo-passwords", key: restapi}}
             - name: PATRONI_SUPERUSER_PASSWORD
-              valueFrom: {secretKeyRef: {name: demo-passwords, key: superuser}}
+              valueFrom: {secretKeyRef: {name: "demo-passwords", key: superuser}}
             - name: PATRONI_REPLICATION_PASSWORD
-              valueFrom: {secretKeyRef: {name: demo-passwords, key: replication}}
+              valueFrom: {secretKeyRef: {name: "demo-passwords", key: replication}}
+          ports:
+            - {name: postgresql, containerPort: 5432}
+            - {name: rest-api, containerPort: 8008}
           readinessProbe:
-            httpGet: {path: /readiness, port: rest-api}
+            httpGet: {path: "/readiness?takeover=true&lag=64MB", port: rest-api}
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 3
@@ -79,9 +91,10 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # A CPU limit would throttle the agent together with a busy PostgreSQL.
           resources:
-            requests: {cpu: 500m, memory: 1Gi}
+            requests:
+              cpu: 500m
+              memory: 1Gi
           volumeMounts:
             - {name: data, mountPath: /var/lib/postgresql}
             - {name: configuration, mountPath: /etc/pgherd, readOnly: true}

@@ -1,0 +1,19 @@
+# The agents' configuration file. Names, addresses and passwords come from the StatefulSet's
+# environment. This ConfigMap must not have the cluster's labels, or `pgherd remove` deletes it.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ .Release.Name }}-pgherd
+data:
+  pgherd.yml: |
+    {{- include "pgherd.configuration" . | nindent 4 }}
+      # Applies to a new cluster only. Change it later with `pgherd edit-config`.
+      dcs:
+        synchronous_mode: quorum
+        # The primary stays writable while the API server is unavailable.
+        failsafe_mode: true
+        failover_consumer_slots: true
+        analyze_after_promotion: true
+        postgresql:
+          use_pg_rewind: true
+          parameters: {{ include "pgherd.parameters" . }}
