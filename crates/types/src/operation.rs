@@ -80,7 +80,7 @@ pub enum Operation {
         from: Upstream,
         slots: BTreeMap<String, Decoding>,
     },
-    /// Fails if the other site has a primary of this system on a later timeline.
+    /// Fails if the other site has a primary of this system. `timeline` is the latest one here.
     CheckRemoteSite {
         site: Upstream,
         system_id: SystemId,
