@@ -6,10 +6,10 @@ NAME = switchover
 FORMAT = deb
 
 SUITES = default extended all contract explore nightly long walk versions packages image install \
-	alerts api backups busy chaos compat disks drivers hosts managed manual net restore smoke soak stores ui upgrade watchdog
+	alerts api backups busy chaos compat disks drivers hosts kubelets managed manual net restore smoke soak stores ui upgrade watchdog
 # Every suite that .ci/run omits, or those in ONLY.
 NIGHTLY = $(or $(ONLY),$(filter-out default extended all contract smoke nightly,$(SUITES)))
-BENCHMARKS = switchover failover handover early idle defaults api etcd outage layouts disturbances pgbouncer workload
+BENCHMARKS = switchover failover handover early idle defaults api etcd outage layouts disturbances kubernetes pgbouncer workload
 FORMATS = deb rpm archive image
 
 # Tests with real servers wait for capacity (crates/testkit/src/capacity.rs), so this is only an
@@ -94,7 +94,7 @@ image: dist
 .PHONY: $(addprefix prepare-,$(SUITES))
 
 $(addprefix test-,$(SUITES)): test-%: prepare-%
-$(addprefix prepare-,alerts backups busy chaos disks drivers hosts managed manual net): debug
+$(addprefix prepare-,alerts backups busy chaos disks drivers hosts kubelets managed manual net): debug
 $(addprefix prepare-,api compat restore soak stores ui upgrade watchdog): build
 prepare-image prepare-packages: dist
 prepare-long prepare-versions prepare-walk: deps
@@ -148,7 +148,7 @@ test-install:
 	sh scripts/install-deps git iproute2
 	CARGO="$(CARGO)" sh tests/packages/cargo-install
 
-test-alerts test-backups test-busy test-disks test-drivers test-hosts test-managed test-manual: test-%:
+test-alerts test-backups test-busy test-disks test-drivers test-hosts test-kubelets test-managed test-manual: test-%:
 	$(test_env) sh scripts/test-system $* --program $(TARGET)/debug/pgherd
 
 test-net: test-%:
@@ -201,6 +201,9 @@ bench-idle:
 
 bench-api bench-defaults bench-disturbances bench-etcd bench-layouts bench-switchover bench-workload: bench-%:
 	PROGRAM=$*.py sh bench/run
+
+bench-kubernetes:
+	PGHERD_TEST_WRITES_WITHIN_S=5 sh scripts/test-system kubelets --program $(packaged)
 
 bench-outage:
 	PROGRAM=outage/main.py sh bench/run

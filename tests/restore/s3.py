@@ -16,7 +16,7 @@ SECRET = "secret-of-the-bucket"
 
 
 @contextlib.contextmanager
-def s3_repository(home: Path) -> Iterator[Config]:
+def s3_repository(home: Path, address: str = "127.0.0.1") -> Iterator[Config]:
     """Yields the section `backup`."""
     home.mkdir(mode=0o755)
     weed, key, certificate, identities = (os.environ["PGHERD_TEST_WEED"], home / "server.key", home / "server.crt", home / "s3.json")
@@ -25,8 +25,8 @@ def s3_repository(home: Path) -> Iterator[Config]:
     identities.write_text(json.dumps({"identities": [{"name": "test", "credentials": [{"accessKey": "test", "secretKey": SECRET}], "actions": ["Admin"]}]}))
     ports = {f"{service}.port{kind}": free_port() for service in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")}
     options = {
-        "ip": "127.0.0.1",
-        "ip.bind": "127.0.0.1",
+        "ip": address,
+        "ip.bind": address,
         "dir": home,
         "master.telemetry": "false",
         "master.volumeSizeLimitMB": 256,
@@ -39,7 +39,7 @@ def s3_repository(home: Path) -> Iterator[Config]:
     server = spawn([weed, "server", "-s3", *(f"-{name}={value}" for name, value in (options | ports).items())], home / "weed.log")
     try:
         wait_until("SeaweedFS serves S3", lambda: "Start Seaweed S3 API Server" in (home / "weed.log").read_text())
-        shell = [weed, "shell", f"-master=127.0.0.1:{ports['master.port']}.{ports['master.port.grpc']}"]
+        shell = [weed, "shell", f"-master={address}:{ports['master.port']}.{ports['master.port.grpc']}"]
         subprocess.run(shell, input="s3.bucket.create -name backups\n", text=True, check=True, capture_output=True, timeout=60)
         yield {
             "repository": "s3://backups/test",
