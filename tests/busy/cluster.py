@@ -44,7 +44,9 @@ class BusyCluster(InitCluster):
 
     def bootstrap(self, **dynamic: object) -> Node:
         """Starts the cluster and the writers, and returns the primary once any machine can fail."""
+        rules = {"pg_hba": self.dynamic["postgresql"]["pg_hba"]}
         self.dynamic.update(dynamic)
+        self.dynamic["postgresql"] = rules | self.dynamic["postgresql"]
         self.nodes[0].write_config()
         self.start()
         primary = self.wait_healthy()
