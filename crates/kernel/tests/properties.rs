@@ -227,6 +227,7 @@ fn cluster() -> impl Strategy<Value = Cluster> {
                 failover,
                 sync,
             )| Cluster {
+                terminating: Default::default(),
                 lock_end: None,
                 operation: None,
                 operation_revision: None,
