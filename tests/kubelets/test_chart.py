@@ -123,6 +123,7 @@ class TestDisasterRecovery:
             with release.writing("backups are enabled") as writer:
                 follow("Backups")
                 release.wait_ok()
+                release.upgrade("parameters.work_mem=8MB")
                 release.pgherd("backup")
             psql = f"kubectl exec {release.primary()[0]} -- psql -Atc"
             segment = release.sh(f"{psql} 'SELECT pg_walfile_name(pg_switch_wal())'")
