@@ -1,6 +1,6 @@
-"""`kubectl delete --force` removes the primary's Pod, but its agent and its server keep running.
+"""The primary's Pod is deleted, but its agent and its server keep running.
 
-The StatefulSet then starts a second agent with the same name on another machine.
+After `kubectl delete --force`, the StatefulSet starts a second agent with the same name on another machine.
 """
 
 import contextlib
@@ -43,6 +43,23 @@ def start_replacement(cluster, old):
     new.create()
     new.write_config()
     new.start()
+
+
+class TestDeletion:
+    store = "configmaps"
+
+    @pytest.mark.smoke
+    def test_the_primary_switches_over_to_the_member_that_stays(self, new_cluster, pgherd):
+        with running(new_cluster("scaled", products=[pgherd] * 3, dynamic=CONFIGURATION)) as cluster:
+            leaving = [*cluster.synchronous_standbys(), cluster.nodes[0]]
+            (staying,) = cluster.others(*leaving)
+            with cluster.writing_everywhere() as writers:
+                for pod in leaving:
+                    cluster.namespace.delete(f"pods/{pod.name}")
+                for pod in leaving:
+                    pod.agent.terminate()
+                wait_for_commit(writers, staying)
+            assert not missing_rows(staying.conninfo(), writers.acks())
 
 
 class TestForceDeletion:

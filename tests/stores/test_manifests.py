@@ -1,13 +1,20 @@
-"""The samples in config/kubernetes. Without a kubelet, the test does the work of starting a Pod."""
+"""The Helm chart and the plain manifests. Without a kubelet, the test does the work of starting a Pod."""
 
+import base64
 import dataclasses
+import os
 import re
 import subprocess
 
+import pytest
 import yaml
+from psycopg.conninfo import make_conninfo
 
+from harness.clients import query_value
 from harness.config import PASSWORD
+from harness.init_cluster import run_init
 from harness.kubernetes import manifests
+from harness.paths import REPOSITORY
 from harness.processes import unprivileged
 from harness.products import postgres_bin_dir
 from harness.wait import wait_until
@@ -15,26 +22,28 @@ from harness.wait import wait_until
 from .kubernetes import KubernetesCluster
 
 
-def manifest(kind):
-    (found,) = (document for document in manifests() if document["kind"] == kind)
+def chart(namespace, values=""):
+    command = [os.environ["PGHERD_TEST_HELM"], "template", "demo", REPOSITORY / "config/helm", "--namespace", namespace, "--set", f"image=pgherd,{values}"]
+    result = subprocess.run(command, check=False, capture_output=True, text=True, timeout=60)
+    assert result.returncode == 0, result.stderr
+    return list(yaml.safe_load_all(result.stdout))
+
+
+def find(documents, kind, name="demo"):
+    (found,) = (it for it in documents if (it["kind"], it["metadata"]["name"]) == (kind, name))
     return found
 
 
-TEMPLATE = manifest("StatefulSet")["spec"]["template"]
-(CONTAINER,) = TEMPLATE["spec"]["containers"]
-CONFIGURATION = manifest("ConfigMap")["data"]["pgherd.yml"]
-
-
-def container_environment(fields):
+def container_environment(container, fields, secret):
     environment = {}
-    for variable in CONTAINER["env"]:
+    for variable in container["env"]:
         match variable:
             case {"value": value}:
                 value = re.sub(r"\$\((\w+)\)", lambda reference: environment[reference[1]], value)
             case {"valueFrom": {"fieldRef": {"fieldPath": path}}}:
                 value = fields[path]
-            case {"valueFrom": {"secretKeyRef": _}}:
-                value = PASSWORD
+            case {"valueFrom": {"secretKeyRef": {"key": key}}}:
+                value = secret.get(key, PASSWORD)
             case _:
                 raise AssertionError(f"unsupported variable {variable}")
         environment[variable["name"]] = value
@@ -44,47 +53,68 @@ def container_environment(fields):
 class SampleCluster(KubernetesCluster):
     scope = "demo"
 
+    def render(self):
+        return manifests()
+
     def create_objects(self):
-        for document in manifests():
+        self.documents = self.render()
+        for document in self.documents:
             self.namespace.create(document)
         # What the StatefulSet controller would create.
+        template = find(self.documents, "StatefulSet")["spec"]["template"]
         claims = [{"name": "data", "persistentVolumeClaim": {"claimName": "data-demo-0"}}]
-        spec = TEMPLATE["spec"] | {"volumes": TEMPLATE["spec"]["volumes"] + claims}
-        self.namespace.create({"apiVersion": "v1", "kind": "Pod", "metadata": TEMPLATE["metadata"] | {"name": self.nodes[0].name}, "spec": spec})
+        spec = template["spec"] | {"volumes": template["spec"]["volumes"] + claims}
+        self.namespace.create({"apiVersion": "v1", "kind": "Pod", "metadata": template["metadata"] | {"name": self.nodes[0].name}, "spec": spec})
+
+    def secret(self, name):
+        return {key: base64.b64decode(value).decode() for key, value in self.namespace.get(f"secrets/{name}").get("data", {}).items()}
+
+    def start_pod(self, pgherd):
+        (pod,) = self.nodes
+        (container,) = find(self.documents, "StatefulSet")["spec"]["template"]["spec"]["containers"]
+        pod.config_file.write_text(find(self.documents, "ConfigMap", "demo-pgherd")["data"]["pgherd.yml"])
+        fields = {"metadata.name": pod.name, "metadata.namespace": self.namespace.name, "status.podIP": pod.address}
+        environment = container_environment(container, fields, self.secret("demo-passwords"))
+        # The Pod shares this machine's ports and file system.
+        for section, port in (("RESTAPI", pod.rest.port), ("POSTGRESQL", pod.port)):
+            environment |= {f"PATRONI_{section}_{key}": f"{pod.address}:{port}" for key in ("LISTEN", "CONNECT_ADDRESS")}
+        for key, path in (("DATA_DIR", pod.data_dir), ("PGPASS", pod.home / "pgpass"), ("BIN_DIR", postgres_bin_dir())):
+            environment[f"PATRONI_POSTGRESQL_{key}"] = path
+        binary = ["env", *(f"{name}={value}" for name, value in environment.items()), *pgherd.cli]
+
+        check = subprocess.run(pod.in_container(unprivileged([*binary, "check", pod.config_file])), check=False, capture_output=True, text=True, timeout=60)
+        assert check.returncode == 0, check
+
+        pod.product = dataclasses.replace(pgherd, agent=[*binary, "run"])
+        pod.start()
+        for probe in ("livenessProbe", "readinessProbe"):
+            wait_until(probe, lambda: pod.rest.healthy(container[probe]["httpGet"]["path"]))
+        return pod
+
+
+class ChartCluster(SampleCluster):
+    def render(self):
+        return chart(self.namespace.name, "resources.limits.memory=1000Mi")
 
 
 class TestManifests:
     store = "configmaps"
 
     def test_role_has_only_the_rights_that_operators_grant(self):
-        rights = {resource: set(rule["verbs"]) for rule in manifest("Role")["rules"] for resource in rule["resources"]}
+        rights = {resource: set(rule["verbs"]) for rule in find(manifests(), "Role")["rules"] for resource in rule["resources"]}
         common = {"get", "list", "watch", "patch"}
         assert rights == {"pods": common, "configmaps": common | {"create", "deletecollection"}}
 
     def test_state_directory_is_on_the_volume(self):
-        (claim,) = manifest("StatefulSet")["spec"]["volumeClaimTemplates"]
-        (mount,) = (mount for mount in CONTAINER["volumeMounts"] if mount["name"] == claim["metadata"]["name"])
-        assert yaml.safe_load(CONFIGURATION)["postgresql"]["data_dir"].startswith(f"{mount['mountPath']}/")
+        spec = find(manifests(), "StatefulSet")["spec"]
+        (claim,) = spec["volumeClaimTemplates"]
+        (mount,) = (mount for mount in spec["template"]["spec"]["containers"][0]["volumeMounts"] if mount["name"] == claim["metadata"]["name"])
+        configuration = yaml.safe_load(find(manifests(), "ConfigMap", "demo-pgherd")["data"]["pgherd.yml"])
+        assert configuration["postgresql"]["data_dir"].startswith(f"{mount['mountPath']}/")
 
     def test_pod_becomes_the_primary(self, class_dir, server, pgherd, patroni):
         with SampleCluster(class_dir / "sample", server, pgherd, patroni, products=[pgherd]) as cluster:
-            (pod,) = cluster.nodes
-            pod.config_file.write_text(CONFIGURATION)
-            environment = container_environment({"metadata.name": pod.name, "metadata.namespace": cluster.namespace.name, "status.podIP": pod.address})
-            # The Pod shares this machine's ports and file system.
-            for section, port in (("RESTAPI", pod.rest.port), ("POSTGRESQL", pod.port)):
-                environment |= {f"PATRONI_{section}_{key}": f"{pod.address}:{port}" for key in ("LISTEN", "CONNECT_ADDRESS")}
-            for key, path in (("DATA_DIR", pod.data_dir), ("PGPASS", pod.home / "pgpass"), ("BIN_DIR", postgres_bin_dir())):
-                environment[f"PATRONI_POSTGRESQL_{key}"] = path
-            binary = ["env", *(f"{name}={value}" for name, value in environment.items()), *pgherd.cli]
-
-            check = subprocess.run(pod.in_container(unprivileged([*binary, "check", pod.config_file])), check=False, capture_output=True, text=True, timeout=60)
-            assert check.returncode == 0, check
-
-            pod.product = dataclasses.replace(pgherd, agent=[*binary, "run"])
-            pod.start()
-            for probe in ("livenessProbe", "readinessProbe"):
-                wait_until(probe, lambda: pod.rest.healthy(CONTAINER[probe]["httpGet"]["path"]))
+            pod = cluster.start_pod(pgherd)
             selectors = {service["metadata"]["name"]: service["spec"]["selector"] for service in manifests("services")}
 
             def selecting_services():
@@ -93,3 +123,25 @@ class TestManifests:
             wait_until("the Services select the primary", lambda: selecting_services() == {"demo-primary", "demo-pods"})
             assert cluster.leader() is pod
             assert server.forbidden_requests() == set()
+
+    @pytest.mark.smoke
+    def test_the_chart_creates_what_init_does(self, class_dir, server, pgherd, patroni):
+        with ChartCluster(class_dir / "chart", server, pgherd, patroni, products=[pgherd]) as cluster:
+            pod, secret = cluster.start_pod(pgherd), cluster.secret("demo-app")
+            (class_dir / "app.crt").write_text(secret["ca.crt"])
+            dsn = make_conninfo(secret["uri"], hostaddr=pod.address, port=pod.port, sslmode="verify-full", sslrootcert=str(class_dir / "app.crt"))
+            assert query_value(dsn, "SELECT current_database()") == "app"
+
+            members = f"{pod.name}=127.0.0.1:1,b=127.0.0.2,c=127.0.0.3"
+            expected, _ = run_init(pgherd, pod, ["--members", members, "--port", "2", "--memory", "1000MB"])
+            del expected["bootstrap"]["dcs"]["postgresql"]["pg_hba"]
+            assert yaml.safe_load(pod.config_file.read_text())["bootstrap"] == expected["bootstrap"]
+            # The WAL sizes also depend on this machine's volume.
+            memory = {name: value for name, value in expected["postgresql"]["default_parameters"].items() if "wal" not in name}
+            assert {name: query_value(dsn, f"SHOW {name}") for name in memory} == memory
+
+    @pytest.mark.smoke
+    @pytest.mark.parametrize("value", ["replica=3", "resources.limits.memory=2GB", "database=postgres", "backup.stanza=demo"])
+    def test_the_schema_rejects_invalid_values(self, value):
+        with pytest.raises(AssertionError, match="schema"):
+            chart("default", value)
