@@ -12,8 +12,9 @@ from psycopg.conninfo import make_conninfo
 
 from harness.clients import query_value
 from harness.config import PASSWORD
-from harness.init_cluster import run_init
+from harness.init_cluster import MEMORY, InitCluster
 from harness.kubernetes import manifests
+from harness.network import Network
 from harness.paths import REPOSITORY
 from harness.processes import unprivileged
 from harness.products import postgres_bin_dir
@@ -94,7 +95,7 @@ class SampleCluster(KubernetesCluster):
 
 class ChartCluster(SampleCluster):
     def render(self):
-        return chart(self.namespace.name, "resources.limits.memory=1000Mi")
+        return chart(self.namespace.name, "resources.limits.memory=" + MEMORY.replace("B", "i"))
 
 
 class TestManifests:
@@ -132,8 +133,8 @@ class TestManifests:
             dsn = make_conninfo(secret["uri"], hostaddr=pod.address, port=pod.port, sslmode="verify-full", sslrootcert=str(class_dir / "app.crt"))
             assert query_value(dsn, "SELECT current_database()") == "app"
 
-            members = f"{pod.name}=127.0.0.1:1,b=127.0.0.2,c=127.0.0.3"
-            expected, _ = run_init(pgherd, pod, ["--members", members, "--port", "2", "--memory", "1000MB"])
+            with Network() as network, InitCluster(class_dir / "init", pgherd, 3, network) as servers:
+                expected = servers.node_config(servers.nodes[0])
             del expected["bootstrap"]["dcs"]["postgresql"]["pg_hba"]
             assert yaml.safe_load(pod.config_file.read_text())["bootstrap"] == expected["bootstrap"]
             # The WAL sizes also depend on this machine's volume.
