@@ -54,7 +54,7 @@ class Release:
         return self.sh(pages.scripts(PAGE, f"## {section}")[block].replace("REGISTRY/", "localhost/"), stdin)
 
     def upgrade(self, values: str) -> None:
-        self.sh(f"helm upgrade demo config/helm --reuse-values --set {values} --wait")
+        self.sh(f"helm upgrade demo config/helm --reset-then-reuse-values --set {values} --wait")
 
     def pgherd(self, arguments: str) -> str:
         return self.sh(f"kubectl exec demo-0 -- pgherd {arguments}")

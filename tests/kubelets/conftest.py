@@ -54,4 +54,4 @@ def release(request: pytest.FixtureRequest, hosts: Hosts, class_dir: Path) -> It
     release.sh(f"kubectl create namespace {namespace}; kubectl config set-context --current --namespace {namespace}")
     yield release
     release.sh("kubectl describe pods >pods.log; kubectl logs -l cluster-name=demo --tail=-1 --prefix --ignore-errors >members.log || true")
-    release.sh(f"kubectl delete namespace {namespace} --timeout=180s")
+    release.sh(f"kubectl delete sts --all --cascade=foreground --timeout=180s; kubectl delete namespace {namespace} --wait=false")

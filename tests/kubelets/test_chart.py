@@ -72,8 +72,17 @@ class TestRoutine:
         assert release.scalar("SHOW work_mem") == "4MB"
         with pytest.raises(AssertionError, match="work_mem"):
             release.upgrade("parameters.work_mem=much")
-        assert release.secret("demo-passwords") == secrets
+        with pytest.raises(AssertionError, match="restoring the previous parameters"):
+            release.upgrade("parameters.shared_preload_libraries=missing")
+        assert "missing" not in release.pgherd("show-config")
+        release.sh("helm rollback demo 3 --wait")
         release.wait_ok()
+
+        release.sh("helm uninstall demo --wait --cascade foreground")
+        release.sh(f"helm install demo config/helm --set image={IMAGE}:1,parameters.work_mem=32MB --wait")
+        release.wait_ok()
+        assert release.scalar("SHOW work_mem") == "32MB"
+        assert release.secret("demo-passwords") == secrets
 
     def test_rolling_out_an_image(self, release):
         with release.writing("an image is rolled out"):

@@ -1,15 +1,16 @@
 {{- $wanted := include "pgherd.parameters" . | fromJson }}
-{{- $installed := lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-pgherd") }}
-{{- $previous := dig "data" "pgherd.yml" "{}" $installed | fromYaml | dig "bootstrap" "dcs" "postgresql" "parameters" dict }}
-{{- /* Before the upgrade, an invalid value changes nothing, and the restart cannot overlap a rollout. */}}
-{{- $hooks := "pre-rollback" }}
-{{- if not $installed }}
-{{- $hooks = "pre-rollback,post-upgrade" }}
-{{- else if not (deepEqual $previous $wanted) }}
-{{- $hooks = "pre-rollback,pre-upgrade" }}
-{{- end }}
-{{- range $name, $_ := $previous }}
+{{- $file := lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-pgherd") | dig "data" "pgherd.yml" "{}" | fromYaml }}
+{{- range $name, $_ := dig "bootstrap" "dcs" "postgresql" "parameters" dict $file }}
 {{- if not (hasKey $wanted $name) }}{{ $_ := set $wanted $name nil }}{{ end }}
+{{- end }}
+
+{{- /* Before an upgrade, a failure changes nothing, and the restart cannot overlap a rollout. */}}
+{{- $hooks := ternary "pre-rollback" "pre-rollback,post-upgrade" (not (empty $file)) }}
+{{- with lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-config") | dig "metadata" "annotations" "config" "" }}
+{{- $current := fromJson . | dig "postgresql" "parameters" dict }}
+{{- range $name, $value := $wanted }}
+{{- if ne (toJson $value) (toJson (index $current $name)) }}{{ $hooks = "pre-rollback,pre-upgrade,post-install" }}{{ end }}
+{{- end }}
 {{- end }}
 # Applies changed parameters to the dynamic configuration.
 apiVersion: batch/v1
@@ -36,11 +37,18 @@ spec:
             - sh
             - -ec
             - |
+              before=$(pgherd show-config)
+              version=$(pgherd config-history | awk '/^version / { last = $2 } END { print last }')
               printenv CHANGE | pgherd edit-config --apply - --force --quiet
+              [ "$(pgherd show-config)" != "$before" ] || exit 0
               # The members report a pending restart within loop_wait.
               sleep 12
               members=$(pgherd list)
-              case $members in *"Pending restart"*) pgherd restart --rolling --pending --force ;; esac
+              case $members in *"Pending restart"*) ;; *) exit 0 ;; esac
+              pgherd restart --rolling --pending --force && exit 0
+              echo "restoring the previous parameters"
+              pgherd edit-config --revert "$version" --force --quiet
+              exit 1
           resources:
             requests: {cpu: 50m}
             limits: {memory: 256Mi}
