@@ -8,7 +8,7 @@
 {{- $data := (lookup "v1" "Secret" .Release.Namespace $name).data }}
 {{- if not $data }}
 {{- if lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
-{{- fail (print "the Secret " $name " is missing, and the database would reject new passwords; hint: restore it from helm get manifest, or set existingSecret") }}
+{{- fail (print "the Secret " $name " is missing, and the database would reject new passwords; hint: restore it from helm get hooks --revision 1, or set existingSecret") }}
 {{- end }}
 {{- $ca := genCAWithKey (print "pgherd CA " (randNumeric 16)) 36500 (genPrivateKey "ecdsa") }}
 {{- $key := print (include "pgherd.base64url" $ca.Key) "." (include "pgherd.base64url" $ca.Cert) }}
@@ -16,16 +16,16 @@
 {{- range list "superuser" "replication" "restapi" "application" }}
 {{- $_ := set $data . (randAlphaNum 32 | b64enc) }}
 {{- end }}
-{{- end }}
 apiVersion: v1
 kind: Secret
 metadata:
   name: {{ $name }}
   annotations:
-    # The volumes outlive the release, and need these passwords.
-    helm.sh/resource-policy: keep
+    # A hook is not part of the release, so neither a rollback nor helm uninstall changes it.
+    helm.sh/hook: pre-install
 data:
   {{- toYaml $data | nindent 2 }}
+{{- end }}
 {{- with .Values.database }}
 {{- $host := print $.Release.Name "-primary." $.Release.Namespace }}
 {{- $mode := ternary "require" "prefer" $.Values.tls.enabled }}
