@@ -137,7 +137,9 @@ class TestDisasterRecovery:
             psql = f"kubectl exec {release.primary()[0]} -- psql -Atc"
             segment = release.sh(f"{psql} 'SELECT pg_walfile_name(pg_switch_wal())'")
             wait_until("the WAL is archived", lambda: release.sh(f"{psql} 'SELECT last_archived_wal FROM pg_stat_archiver'") >= segment, interval=1)
-            release.sh("helm uninstall demo --wait; kubectl delete pvc --all")
+            with pytest.raises(AssertionError, match="helm uninstall first"):
+                release.upgrade("fromBackup.repository=s3://backups/demo")
+            release.sh("helm uninstall demo --wait --cascade foreground; kubectl delete pvc --all")
 
             values["fromBackup"] = {"options": options}
             follow("Recovering from a backup")

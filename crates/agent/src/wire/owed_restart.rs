@@ -40,7 +40,7 @@ pub fn spawn(state_dir: &Path, status: &PublishedStatus, node: &Recipient<Reques
     }
 }
 
-/// In maintenance mode, only a server that an operator has stopped stays down in the next container.
+/// In maintenance mode, the next container starts the server unless an operator had stopped it.
 pub fn container_stops(state_dir: &Path, status: &NodeStatus) {
     let is_switching = status.cluster().is_some_and(|it| it.manual().is_some());
     if status.settings.pause

@@ -706,8 +706,8 @@ impl Reason {
                 "waiting for leader to bootstrap: {store} still describes a database, but the data \
                  directories of all running members are empty",
                 hint = "start a member that has the data; if all volumes are lost, run pgherd \
-                        remove with the cluster's name, which lets the members create a new \
-                        database, or restore the configured backup"
+                        remove with the cluster's name, after which the members create an empty \
+                        database, unless all were started with bootstrap.from_backup"
             ),
             Self::WaitingForLeaderToBootstrap => err!(
                 "waiting for leader to bootstrap",
