@@ -115,7 +115,7 @@ def test_clients_verify_each_primary(cluster: TlsCluster, primary: Node) -> None
             assert "does not match host name" in cluster.psql(by_name)
             cluster.reload(primary, extra_hosts=["db.example"])
             wait_until("the certificate has the new name", lambda: cluster.psql(by_name) == "t")
-            wait_until("PgBouncer has the new certificate", lambda: cluster.psql(f"{by_name} port={PGBOUNCER_PORT}") == "t")
+            wait_until("PgBouncer has the new certificate", lambda: cluster.psql(f"{by_name} port={PGBOUNCER_PORT} channel_binding=disable") == "t")
         finally:
             pgbouncer.kill()
 
