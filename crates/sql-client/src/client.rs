@@ -1,14 +1,14 @@
 //! Connections for commands that an operator runs. The password, TLS files and socket are chosen by
 //! libpq's rules.
 
-use crate::connection::{Address, CONNECT_TIMEOUT, Connected, connect};
+use crate::connection::{Address, CONNECT_TIMEOUT, Spawned, connect};
 use crate::credentials::Credentials;
 use crate::error::{SqlError, within};
 use crate::libpq_defaults::PasswordKey;
 use crate::startup::Walsender;
 use std::collections::BTreeMap;
 use tokio_postgres::types::Type;
-use tokio_postgres::{Client, Config, SimpleQueryMessage};
+use tokio_postgres::{Config, SimpleQueryMessage};
 
 /// A role, its password, and the database to connect to.
 #[derive(Clone)]
@@ -65,16 +65,7 @@ pub struct Table {
 }
 
 /// An open connection.
-pub struct ClientConnection {
-    client: Client,
-    driver: tokio::task::JoinHandle<()>,
-}
-
-impl Drop for ClientConnection {
-    fn drop(&mut self) {
-        self.driver.abort();
-    }
-}
+pub struct ClientConnection(Spawned);
 
 impl ClientConnection {
     /// Connects within a few seconds. `host` may be the directory of a Unix socket, or empty for
@@ -113,16 +104,13 @@ impl ClientConnection {
             }
             name => Address::Tcp(name.to_owned(), port),
         };
-        let Connected { client, driver, .. } = within(
+        let connected = within(
             CONNECT_TIMEOUT,
             "connection",
             connect(config, &credentials, &address, walsender),
         )
         .await?;
-        Ok(Self {
-            client,
-            driver: tokio::spawn(async move { drop(driver.await) }),
-        })
+        Ok(Self(connected.spawn()))
     }
 
     /// Is it a standby?
@@ -140,7 +128,7 @@ impl ClientConnection {
     pub async fn query(&self, statements: &str) -> Result<Option<Table>, SqlError> {
         // PostgreSQL cannot prepare several statements at once. Then every value is treated as
         // text.
-        let prepared = self.client.prepare(statements).await;
+        let prepared = self.0.client.prepare(statements).await;
         let kinds: Vec<_> = prepared
             .iter()
             .flat_map(|s| s.columns())
@@ -161,6 +149,7 @@ impl ClientConnection {
         kinds: &[ValueKind],
     ) -> Result<Option<Table>, SqlError> {
         let response = self
+            .0
             .client
             .simple_query(statements)
             .await

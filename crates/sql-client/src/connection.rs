@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream, lookup_host};
+use tokio::sync::oneshot;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, Connection, NoTls};
@@ -46,7 +47,32 @@ pub struct Connected {
     pub major_version: u32,
 }
 
+/// A connection that a task drives. Dropping it closes it at once, even during a query.
+#[derive(Debug)]
+pub struct Spawned {
+    pub client: Client,
+    /// Dropped after `client`.
+    _close: oneshot::Sender<()>,
+}
+
 impl Connected {
+    pub fn spawn(self) -> Spawned {
+        let Self { client, driver, .. } = self;
+        let (_close, closed) = oneshot::channel();
+        tokio::spawn(async move {
+            // The driver's last poll terminates an idle session. Over TLS, the server would
+            // otherwise log a broken connection.
+            tokio::select! {
+                biased;
+                result = driver => if let Err(e) = result {
+                    log::debug!("connection closed: {e}");
+                },
+                _ = closed => {}
+            }
+        });
+        Spawned { client, _close }
+    }
+
     fn new<S, T>((client, connection): (Client, Connection<S, T>)) -> Self
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,

@@ -5,14 +5,14 @@ use crate::server::Postgres;
 use crate::server::session_defaults::{self, Parameter, SUPERUSER_ONLY};
 use crate::settings::options::PostgresOptions;
 use crate::settings::server_config::ServerConfig;
-use pgherd_sql_client::connection::{self, Address, CONNECT_TIMEOUT, Connected};
+use pgherd_sql_client::connection::{self, Address, CONNECT_TIMEOUT, Connected, Spawned};
 use pgherd_sql_client::credentials::Credentials;
 use pgherd_sql_client::error::{SqlError, within};
 use pgherd_sql_client::startup::Walsender;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::{Client, Config, SimpleQueryMessage, SimpleQueryRow};
+use tokio_postgres::{Config, SimpleQueryMessage, SimpleQueryRow};
 
 /// How long a statement may take, unless it is known to be long.
 pub const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -73,19 +73,7 @@ pub(crate) fn address(
 
 /// A shared connection. It is closed when the last clone is dropped.
 #[derive(Clone, Debug)]
-pub struct Session(Arc<Connection>);
-
-#[derive(Debug)]
-struct Connection {
-    client: Client,
-    driver: tokio::task::JoinHandle<()>,
-}
-
-impl Drop for Connection {
-    fn drop(&mut self) {
-        self.driver.abort();
-    }
-}
+pub struct Session(Arc<Spawned>);
 
 impl Session {
     /// Connects as superuser. Its statements are not recorded, because they are not the users'
@@ -182,13 +170,8 @@ impl Session {
         Ok(session)
     }
 
-    fn spawn(Connected { client, driver, .. }: Connected) -> Self {
-        let driver = tokio::spawn(async move {
-            if let Err(e) = driver.await {
-                log::debug!("connection closed: {e}");
-            }
-        });
-        Self(Arc::new(Connection { client, driver }))
+    fn spawn(connected: Connected) -> Self {
+        Self(Arc::new(connected.spawn()))
     }
 
     pub fn is_closed(&self) -> bool {
