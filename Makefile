@@ -25,7 +25,7 @@ seeds_or = $(if $(filter command environment,$(origin SEEDS)),$(SEEDS),$(1))
 # The value of a variable, which must be in a list.
 choice = $(or $(filter $($(1)),$(2)),$(error unknown $(1) "$($(1))"; use one of: $(2)))
 
-.PHONY: all help build install package release demo test bench lint deps clean debug dist
+.PHONY: all help build install package release demo docs test bench lint deps clean debug dist
 
 all: build
 
@@ -48,6 +48,9 @@ release: dist ## build the deb, the rpm, the archive and their checksums in targ
 demo: deps debug ## run a three-node cluster on this machine until Ctrl-C
 	sh scripts/demo
 
+docs: ## build the manual as a searchable site in target/manual
+	python3 scripts/manual
+
 test: ## run the tests, or another suite: SUITE=net
 	@$(MAKE) --no-print-directory test-$(call choice,SUITE,$(SUITES))
 
@@ -61,6 +64,7 @@ lint: ## check formatting, lints, types and dependencies
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps
 	sh scripts/lint-scripts
 	sh scripts/manifests --check
+	python3 scripts/manual
 	CARGO="$(CARGO)" sh scripts/lint-dependencies
 
 deps: ## install PostgreSQL, etcd, HAProxy and PgBouncer from Debian's packages
