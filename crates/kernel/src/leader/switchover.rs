@@ -31,7 +31,7 @@ use crate::verdict::Verdict;
 use crate::{Reason, View};
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, DcsWrite, Error, FailoverKey, HandoverKind, Instant, MemberName, Now, PeerReport,
+    Cluster, DcsWrite, Error, FailoverKey, HandoverKind, Instant, Lsn, MemberName, Now, PeerReport,
     PeerResponse, RefusedRequest, RevisionGuard, RunningServer, Schedule, StatusKey, err,
 };
 
@@ -93,6 +93,15 @@ pub fn requested(
         .and_then(|at| view.standby_lags.position_at(at))
         .or(running.position())
         .unwrap_or(cluster.status.optime);
+    // The deletion of the Pod cannot be postponed, and the shutdown sends the remaining WAL.
+    let accepts_lag = cluster.terminating.contains(&view.me.name) && !running.in_recovery;
+    let position = if accepts_lag {
+        Lsn::default()
+    } else {
+        position
+    };
+    let may_wait = at < requested_after + REPLAY_TIMEOUT;
+    let needs_replay = !running.in_recovery && (may_wait || !accepts_lag);
     let wanted = CandidateCriteria::by(Some(key), position, requested_after);
     let found = find(view, cluster, &wanted, at);
     if !running.in_recovery
@@ -111,8 +120,8 @@ pub fn requested(
     };
     match found {
         CandidateSearch::Probing(step) => Some(*step),
-        CandidateSearch::Able(able) if !running.in_recovery && awaits_replay(view, key, &able) => {
-            Some(if at < requested_after + REPLAY_TIMEOUT {
+        CandidateSearch::Able(able) if needs_replay && awaits_replay(view, key, &able) => {
+            Some(if may_wait {
                 probe_again(
                     view,
                     cluster,

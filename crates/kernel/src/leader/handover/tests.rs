@@ -462,6 +462,24 @@ fn a_switchover_keeps_the_primary_running_until_its_candidate_has_replayed() {
 }
 
 #[test]
+fn lag_does_not_prevent_the_switchover_of_a_terminating_leader() {
+    let (mut view, now) = with_request(primary(), Some("a"), Some("b"), None)
+        .with_server(|it| it.flushed = Lsn(100 << 20))
+        .with_cluster(|it| it.terminating = ["a".into()].into())
+        .peers(vec![(
+            "b",
+            PeerResponse::Status(PeerStatus {
+                replayed: Lsn(900),
+                ..said(1000)
+            }),
+        )])
+        .build();
+    assert_eq!(decide(&view, now).reason.id(), "AwaitingReplay");
+    probed_at(&mut view, 70_000);
+    assert_eq!(name_of(&decide(&view, now.at_ms(70_000)).role), "Stop Fast");
+}
+
+#[test]
 fn paused_replay_delays_a_switchover_only_with_a_large_backlog() {
     let case = |written| {
         let peer = PeerStatus {
