@@ -78,7 +78,7 @@ fn can_take_over(status: &NodeStatus, cluster: &Cluster) -> bool {
         SyncMode::On | SyncMode::Quorum => cluster.members.keys().any(is_listed),
         SyncMode::Off => true,
     };
-    let registry = cluster.failsafe.as_ref().filter(|_| settings.failsafe_mode);
+    let registry = cluster.listed_members(settings);
     is_covered
         && cluster.doc_of(me).is_some_and(|doc| {
             let is_registered = registry.is_none_or(|it| it.get(me) == doc.api_url.as_ref());

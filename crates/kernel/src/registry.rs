@@ -8,13 +8,7 @@
 
 use crate::View;
 use crate::state::failsafe::Topology;
-use pgherd_types::{Cluster, Instant, MemberName, Settings, SyncMode, SyncName};
-
-/// The registered members; `None` if registration is not required.
-pub fn listed_members<'c>(settings: &Settings, cluster: &'c Cluster) -> Option<&'c Topology> {
-    let listed = cluster.failsafe.as_ref();
-    listed.filter(|members| settings.failsafe_mode && !members.is_empty())
-}
+use pgherd_types::{Cluster, Instant, MemberName, SyncMode, SyncName};
 
 /// What the leader must write. A standby cluster needs no list, but one that remains from its time
 /// as a primary cluster still restricts the election.
@@ -67,7 +61,9 @@ pub fn members_to_list(view: &View, cluster: &Cluster, now: Instant) -> Topology
 
 /// The addresses at which a name is trusted. A standby cluster has no commits that a copy could lose.
 pub fn trusted_addresses<'c>(view: &View, cluster: &'c Cluster) -> Option<&'c Topology> {
-    listed_members(&view.settings, cluster).filter(|_| view.settings.standby_cluster.is_none())
+    cluster
+        .listed_members(&view.settings)
+        .filter(|_| view.settings.standby_cluster.is_none())
 }
 
 /// Whether the node that now has this name may be a copy.

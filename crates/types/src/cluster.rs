@@ -269,6 +269,11 @@ impl Cluster {
             .max(self.timeline_reserved)
             .max(self.restored_timeline())
     }
+    /// The members in the `failsafe` key, with their addresses; `None` if registration is not required.
+    pub fn listed_members(&self, settings: &Settings) -> Option<&BTreeMap<MemberName, String>> {
+        let listed = self.failsafe.as_ref();
+        listed.filter(|members| settings.failsafe_mode && !members.is_empty())
+    }
     /// The members that could replace this leader because its Pod is being deleted.
     pub fn successors_of_terminating(&self, leader: &MemberName) -> impl Iterator<Item = &Member> {
         let applies = self.is_led_by(leader) && self.terminating.contains(leader);

@@ -29,7 +29,6 @@ use crate::eligibility::conditions::failsafe_ack;
 use crate::eligibility::facts::Facts;
 use crate::eligibility::synchronous;
 use crate::eligibility::table::Override;
-use crate::registry::listed_members;
 use crate::situation::Situation;
 use crate::state::peers::{
     FRESHNESS_TIMEOUT, PROBE_INTERVAL, PROBE_TIMEOUT_MS, PeerRound, ROUND_MAX_AGE,
@@ -471,10 +470,7 @@ fn wal_still_arrives(
 fn election_peers(view: &View, cluster: &Cluster, now: Instant) -> Vec<PeerTarget> {
     let mut peers = peers_to_probe(view, cluster, now);
     let is_omitted = registry::omits_this_node(view, cluster);
-    for (name, api_url) in listed_members(&view.settings, cluster)
-        .into_iter()
-        .flatten()
-    {
+    for (name, api_url) in cluster.listed_members(&view.settings).into_iter().flatten() {
         let is_unknown = peers.iter().all(|peer| peer.name != *name);
         if registry::has_moved(view, cluster, name) || (is_omitted && is_unknown) {
             peers.push(PeerTarget {

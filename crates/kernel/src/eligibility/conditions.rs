@@ -5,7 +5,6 @@ use super::facts::{Facts, Received};
 use super::synchronous;
 use crate::lineage::Lineage;
 use crate::lineage::lost_wal::LostWal;
-use crate::registry::listed_members;
 use crate::verdict::Verdict;
 use crate::{Reason, View};
 use pgherd_types::{Cluster, FailoverKey, Initialize, Stage, SyncMode, Timeline, TimelineCause};
@@ -61,7 +60,10 @@ pub fn vetoed(it: &Facts) -> Option<Verdict> {
 ///
 /// The others may have acknowledged a primary that this member does not know about.
 pub fn unregistered(it: &Facts) -> Option<Verdict> {
-    let is_listed = listed_members(it.settings, it.cluster)?.contains_key(it.name);
+    let is_listed = it
+        .cluster
+        .listed_members(it.settings)?
+        .contains_key(it.name);
     let is_down = |key: &FailoverKey| {
         key.primary_is_down || !it.cluster.needs_down_statement(it.settings, it.name)
     };
@@ -83,8 +85,10 @@ pub fn failsafe_ack(it: &Facts) -> Option<Verdict> {
             until,
         ));
     }
-    let has_others =
-        listed_members(it.settings, it.cluster).is_some_and(|members| members.len() > 1);
+    let has_others = it
+        .cluster
+        .listed_members(it.settings)
+        .is_some_and(|members| members.len() > 1);
     let unknown_acks_expire_at = view.failsafe.acks().known_since + view.settings.ttl;
     // A primary that has shut down relies on no acknowledgement.
     if has_others && !view.no_primary_since_handover(it.cluster) && now < unknown_acks_expire_at {

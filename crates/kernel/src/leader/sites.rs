@@ -62,11 +62,7 @@ pub fn return_after_failover(view: &View, cluster: &Cluster, now: Instant) -> Op
             && change.survivors.contains(&member.name)
             && doc.role == Some(Role::Replica)
             && doc.timeline == Some(failover.timeline)
-            && doc.is_streaming()
-            && doc.is_eligible()
-            && cluster.new_defects(&member.name).is_empty()
-            && !doc.failsafe_hold
-            && is_synchronous(&view.settings, cluster, &member.name)
+            && can_take_over(view, cluster, member)
     };
     let candidate = best(cluster.members_in(site).filter(is_ready))?;
     let seen = cluster.failover.as_ref().map(|key| key.mod_revision);
@@ -80,6 +76,15 @@ pub fn return_after_failover(view: &View, cluster: &Cluster, now: Instant) -> Op
         request(view, candidate, seen),
         reason,
     ))
+}
+
+/// Whether the member's key shows no obstacle to a switchover.
+pub(super) fn can_take_over(view: &View, cluster: &Cluster, member: &Member) -> bool {
+    member.doc.is_streaming()
+        && member.doc.is_eligible()
+        && !member.doc.failsafe_hold
+        && cluster.new_defects(&member.name).is_empty()
+        && is_synchronous(&view.settings, cluster, &member.name)
 }
 
 pub(super) fn best<'c>(members: impl Iterator<Item = &'c Member>) -> Option<&'c Member> {

@@ -2,7 +2,6 @@
 //! primary. It releases the leader lock, so that a member with that WAL is promoted.
 
 use crate::lineage::lost_wal::{self, LostWal};
-use crate::registry::listed_members;
 use crate::state::peers::{FRESHNESS_TIMEOUT, PROBE_INTERVAL, PROBE_TIMEOUT_MS, PeerRound};
 use crate::state::server_history::TimedState;
 use crate::state::update::ViewUpdate;
@@ -105,9 +104,7 @@ fn standbys(view: &View, cluster: &Cluster) -> Vec<PeerTarget> {
     let registered = members
         .filter(|member| member.doc.role == Some(Role::Replica))
         .filter_map(|member| Some((&member.name, member.doc.api_url.as_ref()?)));
-    let listed = listed_members(&view.settings, cluster)
-        .into_iter()
-        .flatten();
+    let listed = cluster.listed_members(&view.settings).into_iter().flatten();
     registered
         .chain(listed.filter(|(name, _)| !cluster.members.contains_key(name)))
         .filter(|(name, _)| **name != view.me.name)

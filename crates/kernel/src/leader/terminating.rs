@@ -1,31 +1,20 @@
 //! A leader whose Pod is being deleted switches over to a member that stays. A plain shutdown would
 //! not do: an unresponsive kubelet never requests it, and the synchronous standbys may be leaving too.
 
-use super::sites::{best, request};
-use crate::eligibility::requirements::is_synchronous;
+use super::sites::{best, can_take_over, request};
 use crate::steps::write_once;
 use crate::verdict::Verdict;
 use crate::{Reason, View};
 use core::time::Duration;
-use pgherd_types::{Cluster, Instant, Member};
+use pgherd_types::{Cluster, Instant};
 
 /// How soon a refused switchover is requested again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Also applies in maintenance mode, because the deletion stops the primary anyway.
 pub fn request_switchover(view: &View, cluster: &Cluster, now: Instant) -> Option<Verdict> {
-    let is_ready = |it: &&Member| {
-        it.doc.is_streaming()
-            && it.doc.is_eligible()
-            && !it.doc.failsafe_hold
-            && cluster.new_defects(&it.name).is_empty()
-            && is_synchronous(&view.settings, cluster, &it.name)
-    };
-    let candidate = best(
-        cluster
-            .successors_of_terminating(&view.me.name)
-            .filter(is_ready),
-    )?;
+    let successors = cluster.successors_of_terminating(&view.me.name);
+    let candidate = best(successors.filter(|it| can_take_over(view, cluster, it)))?;
     let replaces_data = cluster
         .active_operation()
         .is_some_and(|it| it.upgrade().is_some() || it.restore().is_some());

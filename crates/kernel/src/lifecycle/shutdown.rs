@@ -4,7 +4,6 @@
 
 use crate::leader::archiving::archiving;
 use crate::poolers::pause::{Pausing, pause_first};
-use crate::registry::listed_members;
 use crate::steps::release_once;
 use crate::sync::duty;
 use crate::verdict::Verdict;
@@ -143,7 +142,7 @@ fn clients_wait_until(view: &View, now: Instant) -> Option<Instant> {
 /// continue only if it needs no failsafe acknowledgement from here.
 fn awaits_failsafe_removal(view: &View) -> Option<Instant> {
     let cluster = view.reachable_cluster()?;
-    listed_members(&view.settings, cluster)?.get(&view.me.name)?;
+    cluster.listed_members(&view.settings)?.get(&view.me.name)?;
     let stays =
         |it: &&Member| it.name != view.me.name && it.doc.pgherd.is_some() && !it.doc.shutting_down;
     let mut others = cluster.members.values().filter(stays);
