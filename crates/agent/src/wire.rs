@@ -358,7 +358,8 @@ async fn serve(
     let (requested_at, status) = (Instant::now(), published_status.load_full());
     shutdown.do_send(ShutdownRequested);
     let _ = done.await;
-    if !status.settings.pause {
+    let server_remains = status.settings.pause && !reaper::is_needed();
+    if !server_remains {
         addresses.when_removed(ADDRESS_TIMEOUT).await;
     }
     open_directory_at_exit(&postgres);
@@ -369,11 +370,11 @@ async fn serve(
             timeout: SCRIPTS_TIMEOUT,
         })
         .await;
-    if status.leader_until.is_some() && !status.settings.pause {
+    if status.leader_until.is_some() && !server_remains {
         tokio::time::sleep(API_LINGER_TIME.saturating_sub(requested_at.elapsed())).await;
     }
     if let Some(link) = &store_link {
-        link.stop(Some(status.settings.pause)).await;
+        link.stop(Some(server_remains)).await;
     }
     let _ = api.send(StopServing).await;
     systemd_notifier.abort();

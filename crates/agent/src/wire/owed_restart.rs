@@ -42,7 +42,8 @@ pub fn spawn(state_dir: &Path, status: &PublishedStatus, node: &Recipient<Reques
 
 /// In maintenance mode, the next container starts the server unless an operator had stopped it.
 pub fn container_stops(state_dir: &Path, status: &NodeStatus) {
-    let is_switching = status.cluster().is_some_and(|it| it.manual().is_some());
+    let request = status.cluster().and_then(|it| it.manual());
+    let is_switching = request.is_some_and(|it| it.schedule.is_none());
     if status.settings.pause
         && (status.phase != ServerPhase::Stopped || is_switching)
         && let Err(e) = StateFile::durable(state_dir.join(names::CONTAINER_RESTART)).write("")
