@@ -80,3 +80,17 @@ fn custom_bootstrap() {
         (!left.iter().any(|name| name.starts_with("data"))).then_some(())
     });
 }
+
+#[test]
+fn no_empty_database_is_created_once_the_file_names_a_backup() {
+    let mut cluster = Cluster::prepare(1, options());
+    cluster.keys().put("initialize", b"42", 0);
+    cluster.nodes[0].start();
+    let node = &cluster.nodes[0];
+    node.await_reason(0, "WaitingForLeaderToBootstrap");
+    configure(node, "bootstrap", "  from_backup: {repository: /backups}");
+    cluster.keys().delete("initialize");
+    node.await_event_since(0, "operation.ended", |it| it["operation"] == "bootstrap");
+    assert!(!node.data_dir().join("PG_VERSION").exists());
+    node.await_log(0, "bootstrap.from_backup");
+}

@@ -3,6 +3,7 @@
 //! The order matters: PostgreSQL must never accept writes on this node without a fence.
 
 mod binaries;
+mod bootstrap_source;
 mod credential_files;
 mod file_checks;
 mod mounts;
@@ -114,7 +115,11 @@ fn prepare_and_serve(source: Source, settings: NodeSettings) -> Result<()> {
     let store = dcs.description();
     let postgres = with_cached_dynamic_config(options::postgres(&settings));
     let bootstrap_dcs = postgres.bootstrap_dcs.clone();
-    let server = Postgres::open(postgres)?;
+    let mut server = Postgres::open(postgres)?;
+    server.bootstrap_check = Some(Box::new(bootstrap_source::UnchangedSource {
+        file: source.clone(),
+        at_start: settings.clone(),
+    }));
     let upgrade = pgherd_upgrade::recover_upgrade(&server)?;
     let status = Arc::new(ArcSwap::from_pointee(initial_status(&settings, &store)));
     let watch = Watch {

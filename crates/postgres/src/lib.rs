@@ -67,7 +67,6 @@ pub use process::error::{OperationError, Outcome};
 pub use repository::catalog::Backup;
 pub use repository::version::require_support as require_backup_support;
 pub use repository::{repository_full, require_pgbackrest, time_text};
-pub use server::Postgres;
 pub use server::accept::{probe_member, responds as server_responds};
 pub use server::archiving::only_archives;
 pub use server::closed::{
@@ -76,6 +75,7 @@ pub use server::closed::{
 pub use server::programs::parse_major_version;
 pub use server::scripts::{ScriptEnd, is_executable, run_script};
 pub use server::state_dir::{StateDir, agent_runs, locate as state_dir_for};
+pub use server::{BootstrapCheck, Postgres};
 pub use settings::backup::{BackupSource, Location, REPLICA_METHOD, RepositoryOptions};
 pub use settings::binaries::{BinaryVersion, VERSION_PLACEHOLDER};
 pub use settings::bootstrap_method::BootstrapMethod;

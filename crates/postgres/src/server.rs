@@ -104,6 +104,13 @@ pub struct Postgres {
     pub(crate) known_control: KnownControl,
     /// Set by the operator. Observations must not connect to the private server of `pg_upgrade`.
     pub runs_pg_upgrade: AtomicBool,
+    /// Set at startup.
+    pub bootstrap_check: Option<Box<dyn BootstrapCheck>>,
+}
+
+/// A precondition of creating the cluster's first data directory.
+pub trait BootstrapCheck: std::fmt::Debug + Send + Sync {
+    fn verify(&self) -> pgherd_types::Result<()>;
 }
 
 impl Postgres {
@@ -147,6 +154,7 @@ impl Postgres {
             monitoring: Monitoring::default(),
             known_control: KnownControl::default(),
             runs_pg_upgrade: AtomicBool::new(false),
+            bootstrap_check: None,
         })
     }
 

@@ -707,7 +707,7 @@ impl Reason {
                  directories of all running members are empty",
                 hint = "start a member that has the data; if all volumes are lost, run pgherd \
                         remove with the cluster's name, after which the members create an empty \
-                        database, unless all were started with bootstrap.from_backup"
+                        database, unless their configuration has bootstrap.from_backup"
             ),
             Self::WaitingForLeaderToBootstrap => err!(
                 "waiting for leader to bootstrap",

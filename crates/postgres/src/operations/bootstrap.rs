@@ -37,6 +37,9 @@ pub(crate) struct FirstLogin {
 
 /// Creates the cluster and its roles. PostgreSQL is stopped afterwards.
 pub async fn bootstrap(server: &Postgres, control: &OperationControl) -> Outcome<()> {
+    if let Some(check) = &server.bootstrap_check {
+        check.verify().map_err(OperationError::failed)?;
+    }
     require_replaceable(server, false)?;
     mounts::require_none(server)?;
     interrupted::clear_staging(server)?;
