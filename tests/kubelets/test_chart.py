@@ -75,13 +75,15 @@ class TestRoutine:
         with pytest.raises(AssertionError, match="restoring the previous parameters"):
             release.upgrade("parameters.shared_preload_libraries=missing")
         assert "missing" not in release.pgherd("show-config")
+        release.upgrade("parameters.shared_preload_libraries=null,parameters.work_mem=8MB")
         release.sh("helm rollback demo 3 --wait")
+        assert release.scalar("SHOW work_mem") == "4MB"
         release.wait_ok()
 
         release.sh("helm uninstall demo --wait --cascade foreground")
         release.sh(f"helm install demo config/helm --set image={IMAGE}:1,parameters.work_mem=32MB --wait")
         release.wait_ok()
-        assert release.scalar("SHOW work_mem") == "32MB"
+        assert release.scalar("SELECT current_setting('max_connections') || current_setting('work_mem')") == "10032MB"
         assert release.secret("demo-passwords") == secrets
 
     def test_rolling_out_an_image(self, release):

@@ -20,6 +20,8 @@ min_wal_size: {{ div $wal 8 | max 80 }}MB
 {{- range $name, $value := .Values.parameters }}
 {{- if not (kindIs "invalid" $value) }}{{ $_ := set $defaults $name $value }}{{ end }}
 {{- end }}
+{{- /* The Job of any other revision reads here which parameters it may remove. */}}
+{{- if .Values.parameters }}{{ $_ := set $defaults "helm.parameters" (keys $defaults | sortAlpha | join ",") }}{{ end }}
 {{- toJson $defaults }}
 {{- end }}
 

@@ -1,5 +1,8 @@
 {{- $wanted := include "pgherd.parameters" . | fromJson }}
+{{- $names := keys $wanted | sortAlpha | join "," }}
+{{- $_ := set $wanted "helm.parameters" (index $wanted "helm.parameters") }}
 {{- $file := lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-pgherd") | dig "data" "pgherd.yml" "{}" | fromYaml }}
+{{- /* An installation from an earlier chart has no helm.parameters. */}}
 {{- range $name, $_ := dig "bootstrap" "dcs" "postgresql" "parameters" dict $file }}
 {{- if not (hasKey $wanted $name) }}{{ $_ := set $wanted $name nil }}{{ end }}
 {{- end }}
@@ -33,19 +36,33 @@ spec:
           {{- include "pgherd.container" . | nindent 10 }}
             - name: CHANGE
               value: {{ dict "postgresql" (dict "parameters" $wanted) | toJson | replace "$" "$$" | quote }}
+            - name: NAMES
+              value: {{ quote $names }}
+            - name: PGHOST
+              value: {{ .Release.Name }}-primary
+            - name: PGCONNECT_TIMEOUT
+              value: "5"
           command:
             - sh
             - -ec
             - |
+              query() { PGPASSWORD=$PATRONI_SUPERUSER_PASSWORD psql -XAtc "$1"; }
+              has_reloaded() { [ "$(query "SELECT extract(epoch FROM pg_conf_load_time()) > $loaded")" = t ]; }
+              reports_restart() { pgherd list -f tsv | grep -q 'Leader.*[*]'; }
+              wait_for() { for _ in $(seq 60); do "$1" && return; sleep 1; done; return 1; }
+
+              loaded=$(query 'SELECT extract(epoch FROM pg_conf_load_time())') || loaded=0
               before=$(pgherd show-config)
+              for name in $(printf '%s\n' "$before" | sed -n 's/^ *helm.parameters: //p' | tr ,\' ' '); do
+                  case ,$NAMES, in *,"$name",*) ;; *) set -- "$@" --pg "$name=null" ;; esac
+              done
               version=$(pgherd config-history | awk '/^version / { last = $2 } END { print last }')
-              printenv CHANGE | pgherd edit-config --apply - --force --quiet
+              printenv CHANGE | pgherd edit-config --apply - "$@" --force --quiet
               [ "$(pgherd show-config)" != "$before" ] || exit 0
-              # The members report a pending restart within loop_wait.
-              sleep 12
-              members=$(pgherd list)
-              case $members in *"Pending restart"*) ;; *) exit 0 ;; esac
-              pgherd restart --rolling --pending --force && exit 0
+              wait_for has_reloaded || echo "the primary has not reloaded its configuration"
+              pending=$(query 'SELECT count(*) FROM pg_settings WHERE pending_restart')
+              [ "$pending" != 0 ] || exit 0
+              wait_for reports_restart && pgherd restart --rolling --pending --force && exit 0
               echo "restoring the previous parameters"
               pgherd edit-config --revert "$version" --force --quiet
               exit 1
