@@ -40,6 +40,9 @@ function memberCard(member) {
   if (!isLeader(member) && isReachable) line("lag", hasLostUpstream ? "unknown" : lagText(member));
   line("timeline", member.timeline);
   line("address", member.host && member.host + ":" + member.port);
+  line("virtual IP", member.virtual_ips?.join(", "));
+  line("PostgreSQL", member.server_version && `${Math.floor(member.server_version / 10000)}.${member.server_version % 10000}`);
+  line("pgherd", member.pgherd_version);
   if (member.pending_restart) line("restart", "pending", "warn");
   if (member.scheduled_restart) line("restart", member.scheduled_restart.schedule);
   line("tags", Object.entries(member.tags || {}).map(([key, value]) => key + "=" + value).join(", "));

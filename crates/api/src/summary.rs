@@ -211,6 +211,15 @@ pub struct PresentMember {
     #[serde(skip_serializing_if = "Field::is_absent")]
     #[schema(value_type = Option<String>)]
     pub upstream: Field<String>,
+    /// Absent for a Patroni member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pgherd_version: Option<String>,
+    /// As `server_version_num`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub server_version: Option<u64>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub virtual_ips: Vec<std::net::IpAddr>,
 }
 
 /// A member that has recently left the cluster.

@@ -152,6 +152,12 @@ fn present_member(
         },
         level: own.map(|it| it.level).max().unwrap_or(Level::Ok),
         reachable: member.probe.map(|_| !member.is_unreachable()),
+        pgherd_version: member.key.doc.pgherd.clone(),
+        server_version: member.reported().and_then(|it| it.server_version),
+        virtual_ips: member
+            .extension()
+            .map(|it| it.virtual_ips.clone())
+            .unwrap_or_default(),
         upstream: match member.is_leader {
             true => Field::Absent,
             false => Field::or_null(observed.upstream(member).map(str::to_owned)),
