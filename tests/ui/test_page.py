@@ -30,6 +30,7 @@ def test_explanation_names_the_next_leader(cluster, page):
     page.wait("a row for every member", lambda: len(page.values("#candidates tr", "e.innerText")) == len(cluster.nodes))
     page.element("what-if").send_keys(Keys.SPACE)
     page.wait("a standby as the next leader", lambda: page.text("#decision").startswith(tuple(page.standbys())))
+    assert "can take over" in page.text("#candidates") and "healthiest" not in page.text("#candidates, #decision")
     page.element("what-if").send_keys(Keys.SPACE)
 
 

@@ -1,4 +1,11 @@
 // This node's current decision, from GET /explain.
+// A standby's reason is what it would log in an election, so it is reworded as a prediction.
+function candidateText({leads, could_lead, outranked, host_defects, reason}) {
+  if (leads) return "holds the leader lock";
+  if (could_lead) return "can take over" + (host_defects ? `, but its host is unfit: ${listed(host_defects)}` : "");
+  const cause = reason.text.replace(/^(following a different leader because i am not the healthiest node|(no )?leader race( yet)?): /, "");
+  return `${outranked ? "ranks below another member" : "would not take over"}: ${cause}`;
+}
 function renderDecision(explanation) {
   if (!explanation.members) { setText("decision", explanation.error || "no explanation"); return; }
   const decision = explanation.decision;
@@ -7,13 +14,14 @@ function renderDecision(explanation) {
     : "The leader's lease would not have to expire first.");
   const outcome = explanation.next_leader && explanation.obstacle
     ? [`No member could take over if the leader's machine failed: ${explanation.obstacle}.`] : [next, lease];
-  setText("decision", [...outcome, decision && decision.reason.text].filter(Boolean).join(" "));
+  setText("decision", [...outcome, !explanation.next_leader && decision?.reason.text].filter(Boolean).join(" "));
   $("candidates").replaceChildren(...explanation.members.map((member) => {
     const row = element("tr");
     const name = element("th", member.name + (member.leads ? " (leader)" : ""));
     name.scope = "row";
-    row.append(name, element("td", member.could_lead ? "yes" : "no", member.could_lead ? "good" : "bad"));
-    row.append(element("td", member.reason && (member.reason.text || member.reason.id || member.reason)));
+    const isEligible = member.could_lead || member.outranked;
+    row.append(name, element("td", isEligible ? "yes" : "no", isEligible ? "good" : "bad"));
+    row.append(element("td", candidateText(member)));
     return row;
   }));
   $("facts").replaceChildren(...(explanation.facts || []).map((fact) => {
