@@ -63,3 +63,4 @@ def test_a_healthy_cluster_is_quiet(cluster, scratch_dir):
         page = Page(driver, first)
         page.wait("the past events", lambda: "leader.elected" in page.values("#incidents li", "e.dataset.type"))
         assert page.values("#incidents li:not(.ok)", "e.textContent") == []
+        page.wait("the roles before the page was opened", lambda: any({"leads", "follows"} <= set(page.role_history(it.name)) for it in cluster.nodes))

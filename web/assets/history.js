@@ -1,27 +1,60 @@
-// The role and lag of each member while this page is open.
+// The recent roles of each member, and its lag since this page was opened.
 const HISTORY_MS = 15 * 60 * 1000, SAMPLE_MS = 5000, GAP_MS = 30000, WIDTH = 600, HEIGHT = 40, BAR = 6;
+const PAST_EVENTS_MAX = 100;
 let samples = [];
+const isUp = (state) => ["running", "streaming", "in archive recovery"].includes(state);
+// The state of the cluster before each type of event.
+const UNDO = {
+  "leader.elected": (past, d) => { past.leader = d.leaderless_ms ? null : d.former; },
+  "leader.lost": (past, d) => { past.leader = d.leader; },
+  "member.joined": (past, d) => past.up.set(d.member, false),
+  "member.lost": (past, d) => past.up.set(d.member, true),
+  "member.state": (past, d) => past.up.set(d.member, isUp(d.from)),
+};
+// Reconstructs the roles before the first sample, back to the start of this member's agent.
+async function loadPast(members, openedAt) {
+  const {events = []} = await get(`/events?limit=${PAST_EVENTS_MAX}&type=agent.started,${Object.keys(UNDO)}`);
+  // An unreachable member has failed within the last ttl, and has no event yet.
+  const past = {leader: members.find(isLeader)?.name, up: new Map(members.map(({name, state}) => [name, isUp(state) || state === "unreachable"]))};
+  let until = openedAt;
+  const prepend = (time) => {
+    const at = Math.min(until, Math.max(time, openedAt - HISTORY_MS));
+    const roles = [...past.up].map(([name, up]) => [name, {role: !up ? "down" : name === past.leader ? "leads" : "follows", lag: null}]);
+    if (at < until) samples.unshift({at, until, members: Object.fromEntries(roles)});
+    until = at;
+  };
+  for (const {type, time, data} of events.reverse()) {
+    prepend(Date.parse(time));
+    const undo = UNDO[type.replace("pgherd.", "")];
+    if (!undo || data.at_start) return;
+    undo(past, data);
+  }
+  if (events.length < PAST_EVENTS_MAX) prepend(0);
+}
 function remember(members) {
   const now = Date.now();
-  const sample = {at: now, members: Object.fromEntries(members.map((member) => [member.name, {
-    role: !["running", "streaming", "in archive recovery"].includes(member.state) ? "down"
-      : isLeader(member) ? "leads" : "follows",
+  const sample = {at: now, until: now + GAP_MS, members: Object.fromEntries(members.map((member) => [member.name, {
+    role: !isUp(member.state) ? "down" : isLeader(member) ? "leads" : "follows",
     lag: typeof member.lag === "number" && member.reachable !== false ? member.lag : null}]))};
   const roles = (of) => Object.entries(of.members).map(([name, member]) => name + member.role).join();
   const last = samples.at(-1);
   if (last && now - last.at < SAMPLE_MS && roles(last) === roles(sample)) return;
   samples.push(sample);
-  samples = samples.filter((sample) => now - sample.at < HISTORY_MS);
-  renderHistory(members.map((member) => member.name));
+  samples = samples.filter((sample) => now - sample.until < HISTORY_MS);
+  renderHistory();
+  // `refreshSummary` reports a lost connection.
+  if (!last) loadPast(members, now).then(renderHistory, () => {});
 }
 function shape(name, attributes) {
   const made = document.createElementNS($("shapes").namespaceURI, name);
   for (const [key, value] of Object.entries(attributes)) made.setAttribute(key, value);
   return made;
 }
-function renderHistory(names) {
-  const begun = samples[0].at, span = Math.max(Date.now() - begun, 60000);
-  const x = (at) => ((at - begun) / span * WIDTH).toFixed(1);
+function renderHistory() {
+  const names = summary.members.map((member) => member.name);
+  const begun = Math.max(samples[0].at, Date.now() - HISTORY_MS), span = Math.max(Date.now() - begun, 1000);
+  const x = (at) => (Math.max(at - begun, 0) / span * WIDTH).toFixed(1);
+  setText("history-start", new Date(begun).toLocaleTimeString());
   const most = Math.max(1024, ...samples.flatMap((sample) => Object.values(sample.members).map((member) => member.lag || 0)));
   $("lines").replaceChildren(...names.map((name) => {
     const picture = shape("svg", {viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", role: "img"});
@@ -30,7 +63,7 @@ function renderHistory(names) {
     samples.forEach((sample, n) => {
       const member = sample.members[name] || {role: "down", lag: null};
       const next = samples[n + 1] ? samples[n + 1].at : Date.now();
-      const until = Math.min(next, sample.at + GAP_MS);
+      const until = Math.min(next, sample.until);
       picture.append(shape("rect", {class: member.role, x: x(sample.at), y: HEIGHT - BAR, height: BAR,
         width: Math.max(x(until) - x(sample.at), 0)}));
       if (member.lag === null) return;
