@@ -40,9 +40,13 @@ const seconds = (ms) => (ms / 1000).toFixed(1) + " s";
 const isLeader = (member) => member.role === "leader" || member.role === "standby_leader";
 const ownFields = (member) => member.pgherd || {};
 const levelClass = (level) => ({ok: "good", warning: "warn", critical: "bad"})[level];
-function timeElement(time) {
+function localTime(time) {
   const date = new Date(time), isToday = date.toDateString() === new Date().toDateString();
-  const made = element("time", isToday ? date.toLocaleTimeString() : date.toLocaleString());
+  return isToday ? date.toLocaleTimeString() : date.toLocaleString();
+}
+const withLocalTimes = (text) => text.replace(/\d{4}-\d\d-\d\dT[\d:.]+(Z|[+-]\d\d:\d\d)/g, (time) => localTime(time).replaceAll(" ", "\u00a0"));
+function timeElement(time) {
+  const made = element("time", localTime(time));
   made.dateTime = made.title = time;
   return made;
 }

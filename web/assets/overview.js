@@ -44,7 +44,7 @@ function renderSites(sites) {
 function renderBackups(backups) {
   if (!backups) return $("backups")?.remove();
   if (!$("backups")) $("answers").append($("backups-card").content.cloneNode(true));
-  renderAnswer("backups", backups);
+  renderAnswer("backups", {...backups, text: withLocalTimes(backups.text)});
 }
 function upgradeMember({name, stage, errors}, kept) {
   const text = `${name}${name === kept ? " (kept on the old version)" : ""}: ${stage || "no report"}`;
