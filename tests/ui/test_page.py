@@ -52,6 +52,15 @@ def test_switchover(cluster, page):
     page.wait_streaming(candidate)
 
 
+@pytest.mark.smoke
+def test_draining(cluster, page):
+    (other,) = cluster.others(cluster.wait_healthy(), page.node)
+    for button, serves in (("drain", False), ("undrain", True)):
+        page.wait("the button", page.element(button).is_displayed)
+        assert page.submit(button, cluster.credentials, other.name), page.text("#outcome")
+        page.wait("the health check changes", lambda: other.rest.healthy("/replica") == serves)
+
+
 def test_maintenance_mode(cluster, page):
     for paused in (True, False):
         assert page.submit("pause", cluster.credentials), page.text("#outcome")

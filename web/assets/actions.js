@@ -1,4 +1,5 @@
 // The buttons and their confirmation dialog.
+const MEMBER_CHANGE_TIMEOUT_MS = 10 * 60 * 1000;
 let action = null;
 // Loopback addresses and proxies that terminate TLS are secure contexts.
 if (document.body.dataset.https === "true" && !isSecureContext) {
@@ -12,6 +13,7 @@ function open(next) {
   setText("ask-text", next.text);
   $("candidate-row").hidden = !next.candidates;
   if (next.candidates) {
+    setText("candidate-label", next.label || "To");
     $("candidate").replaceChildren(...next.candidates.map((name) => {
       const option = element("option", name || "the best candidate");
       option.value = name;
@@ -43,6 +45,7 @@ async function perform(next, headers) {
       body: JSON.stringify(next.body())});
     const reply = await response.json().catch(() => ({}));
     if (!response.ok) return showOutcome(doing + ": " + (reply.error || "status " + response.status), true);
+    if (next.watch) return next.watch(doing, reply);
     if (response.status === 202 && reply.href) return watchOperation(doing, reply.href);
     showOutcome(doing + ": " + (reply.message || "done"));
   } catch (error) {
@@ -61,6 +64,21 @@ async function watchOperation(doing, href) {
     showOutcome(doing + " …" + progress);
   }
 }
+async function watchMemberChange(doing, {id}) {
+  for (const until = Date.now() + MEMBER_CHANGE_TIMEOUT_MS; Date.now() < until;) {
+    await new Promise((go) => setTimeout(go, 500));
+    const change = await get("/member-change").catch(() => ({}));
+    if (change.id === id && change.phase !== "running") {
+      return showOutcome(`${capitalized(change.action)} ${change.member}: ${change.error || change.phase}`, change.phase !== "done");
+    }
+  }
+  showOutcome(doing + ": the result is not known; see the events below", true);
+}
+const membersDrained = (wanted) => summary.members.filter((member) => !!member.tags?.drained === wanted).map((member) => member.name);
+function openMemberChange(verb, candidates, text) {
+  open({title: capitalized(verb) + " a member?", text, confirm: capitalized(verb), label: "Member", candidates,
+    method: "POST", path: "/member-change", body: () => ({action: verb, member: $("candidate").value}), watch: watchMemberChange});
+}
 function switchoverCandidates() {
   return summary.members.filter((member) => !isLeader(member) && member.reachable !== false).map((member) => member.name);
 }
@@ -75,6 +93,10 @@ $("restart").addEventListener("click", () => open({title: "Restart PostgreSQL on
 $("reinit").addEventListener("click", () => open({title: "Reinitialize " + summary.name + "?",
   text: "The data directory will be replaced with a new clone from the cluster.", confirm: "Reinitialize", force: true,
   method: "POST", path: "/reinitialize", body: () => ({force: $("force").checked})}));
+$("drain").addEventListener("click", () => openMemberChange("drain", membersDrained(false),
+  "The member keeps replicating, but gets no new clients and cannot be promoted. A leader switches over first, "
+  + "which disconnects its clients and empties unlogged tables."));
+$("undrain").addEventListener("click", () => openMemberChange("undrain", membersDrained(true), "The member returns to service."));
 $("pause").addEventListener("click", () => {
   const on = !summary.pause;
   open({title: on ? "Pause the cluster?" : "Resume the cluster?", confirm: on ? "Pause" : "Resume",

@@ -63,6 +63,8 @@ function renderButtons(isConnected) {
   const leader = summary && summary.members.find(isLeader);
   $("restart").disabled = $("pause").disabled = !isConnected;
   $("reinit").disabled = !isConnected || (!!leader && leader.name === summary.name);
+  $("drain").disabled = $("undrain").disabled = !isConnected || !leader;
+  show("undrain", !!summary && membersDrained(true).length > 0);
   $("switchover").disabled = !isConnected || !leader || !switchoverCandidates().length;
 }
 function renderOverview() {
