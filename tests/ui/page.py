@@ -1,5 +1,6 @@
 """The web UI of one member, identified by element ids, classes and data attributes."""
 
+import base64
 import contextlib
 
 from selenium.common import StaleElementReferenceException
@@ -64,9 +65,13 @@ class Page:
     def screenshot(self, name):
         if self.screenshots:
             self.screenshots.mkdir(parents=True, exist_ok=True)
-            self.driver.save_screenshot(self.screenshots / f"{name}-desktop.png")
+            self.save_whole_page(f"{name}-desktop.png")
             with self.on_a_phone():
-                self.driver.save_screenshot(self.screenshots / f"{name}-phone.png")
+                self.save_whole_page(f"{name}-phone.png")
+
+    def save_whole_page(self, name):
+        image = self.driver.execute_cdp_cmd("Page.captureScreenshot", {"captureBeyondViewport": True})
+        (self.screenshots / name).write_bytes(base64.b64decode(image["data"]))
 
     def wait_streaming(self, leader):
         def streaming():
@@ -90,8 +95,8 @@ class Page:
         """Oldest first."""
         return self.values(f"#lines li[data-member='{name}'] rect", "e.getAttribute('class')")
 
-    def submit(self, button, credentials, candidate=None):
-        """Completes a button's dialog by keyboard, and returns whether the page reports success."""
+    def complete_dialog(self, button, credentials, candidate=None):
+        """Uses only the keyboard."""
         self.driver.execute_script("performance.clearResourceTimings()")
         self.element(button).send_keys(Keys.ENTER)
         self.wait(f"the {button} dialog opens", lambda: self.values("dialog[open]", "e.id"))
@@ -102,6 +107,10 @@ class Page:
         self.element("user").send_keys(user, Keys.TAB)
         self.driver.switch_to.active_element.send_keys(password, Keys.ENTER)
         self.wait("the dialog closes", lambda: not self.values("dialog[open]", "e.id"))
+
+    def submit(self, button, credentials, candidate=None):
+        """Returns whether the page reports success."""
+        self.complete_dialog(button, credentials, candidate)
         # An ellipsis marks an operation in progress.
         self.wait(f"the outcome of {button}", lambda: (text := self.element("outcome").text) and "…" not in text)
         return not self.values("#outcome.bad", "e.id")

@@ -73,7 +73,7 @@ def test_scripts_can_use_plain_http_but_the_configuration_needs_the_password(clu
 
 
 @pytest.mark.usefixtures("no_clear_password")
-def test_the_page_leads_to_https_where_actions_work_with_the_password(cluster, scratch_dir):
+def test_the_page_leads_to_https_where_actions_work_with_the_password(cluster, scratch_dir, pytestconfig):
     node = cluster.wait_healthy()
     database = scratch_dir / ".pki/nssdb"
     database.mkdir(parents=True)
@@ -81,14 +81,20 @@ def test_the_page_leads_to_https_where_actions_work_with_the_password(cluster, s
     subprocess.run([*certutil, "-N", "--empty-password"], check=True)
     subprocess.run([*certutil, "-A", "-a", "-n", "pgherd", "-t", "C,,"], input=run(node, "tls", "ca"), text=True, check=True)
     with entered(cluster.network.namespace("client")), browser(scratch_dir, node.address) as driver:
-        page = Page(driver, node)
+        page = Page(driver, node, pytestconfig.getoption("screenshots", None))
         page.wait("the page over plain HTTP", page.connected)
         assert not page.element("pause").is_displayed()
         assert driver.execute_script("return fetch('/config').then((it) => it.status)") == 403
+        page.element("show-config").click()
+        page.wait("no password is requested", lambda: "HTTPS" in page.text("#config-note"))
         page.element("https-link").click()
         page.wait("the page over HTTPS", lambda: driver.current_url.startswith("https:") and page.values("#pause:enabled", "e.id"))
         assert page.submit("pause", cluster.credentials), page.text("#outcome")
         assert cluster.json_key("config")["pause"]
+        wait_until("the change is recorded", lambda: "pause" in run(node, "config-history"))
+        page.complete_dialog("show-config", cluster.credentials)
+        page.wait("the history", lambda: "pause: not set → true" in page.text("#config-rows"))
+        page.screenshot("config-history")
         assert page.script_errors() == []
     run(node, "resume", "--wait")
 

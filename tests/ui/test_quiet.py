@@ -6,12 +6,13 @@ import shutil
 import pytest
 
 from harness.init_cluster import InitCluster
-from harness.network import Network, entered
+from harness.network import SUBNET, Network, entered
 from harness.wait import wait_until
 
 from .conftest import browser
 from .page import Page
 
+VIRTUAL_IP = f"{SUBNET}.200"
 ALARM = re.compile(r"^\S+ \S+ (?:WARNING|ERROR|CRITICAL): .*|.*(?:accept the data loss|does not match).*", re.MULTILINE)
 
 
@@ -20,13 +21,15 @@ def cluster(request, scratch_dir, pgherd):
     repository = scratch_dir / "repository"
     repository.mkdir()
     shutil.chown(repository, "postgres")
-    with Network() as network, InitCluster(scratch_dir, pgherd, request.param, network, ["--backup", str(repository)]) as cluster:
+    with Network() as network, InitCluster(scratch_dir, pgherd, request.param, network, ["--backup", str(repository), "--virtual-ip", VIRTUAL_IP]) as cluster:
+        for node in cluster.nodes:
+            node.capabilities = ("net_admin", "net_raw")
         cluster.add_host("client", 50)
         cluster.start()
         yield cluster
 
 
-def test_a_healthy_cluster_is_quiet(cluster, scratch_dir):
+def test_a_healthy_cluster_is_quiet(cluster, scratch_dir, pytestconfig):
     first = cluster.nodes[0]
 
     def run(*arguments):
@@ -59,8 +62,15 @@ def test_a_healthy_cluster_is_quiet(cluster, scratch_dir):
     alarms = [f"{name}: {line}" for name, log in logs.items() for line in ALARM.findall(log)]
     alarms += [str(event) for node in cluster.nodes for event in node.events("condition.raised")]
     assert not alarms, "\n".join(alarms)
-    with entered(cluster.network.namespace("client")), browser(scratch_dir, first.address) as driver:
-        page = Page(driver, first)
+    standby = settle()[0]
+    with entered(cluster.network.namespace("client")), browser(scratch_dir, standby.address) as driver:
+        page = Page(driver, standby, pytestconfig.getoption("screenshots", None))
         page.wait("the past events", lambda: "leader.elected" in page.values("#incidents li", "e.dataset.type"))
         assert page.values("#incidents li:not(.ok)", "e.textContent") == []
         page.wait("the roles before the page was opened", lambda: any({"leads", "follows"} <= set(page.role_history(it.name)) for it in cluster.nodes))
+        page.wait("both backups", lambda: page.values("#backup-rows tr", "e.cells[1].innerText") == ["incremental", "full"])
+        holder = page.wait("the virtual IP address", lambda: [it.name for it in cluster.nodes if page.card(it).get("virtual IP") == VIRTUAL_IP])
+        assert holder == [page.leader()]
+        assert page.card(standby)["pgherd"] in run("version") and page.card(standby)["PostgreSQL"] in standby.scalar("SHOW server_version")
+        page.screenshot("healthy")
+        assert page.script_errors() == []

@@ -106,7 +106,8 @@ $("pause").addEventListener("click", () => {
 $("cancel").addEventListener("click", () => $("ask").close());
 $("form").addEventListener("submit", () => {
   const [next, headers] = [action, credentials()];
-  const body = next.body();
   $("password").value = "";
+  if (next.run) return next.run(headers);
+  const body = next.body();
   perform({...next, body: () => body}, headers);
 });

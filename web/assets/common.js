@@ -27,10 +27,15 @@ function age(ms) {
   if (ms === null || ms === undefined) return "";
   return ms < 10000 ? (ms / 1000).toFixed(1) + " s" : Math.round(ms / 1000) + " s";
 }
-async function get(path) {
-  const response = await fetch(path, {headers: {Accept: "application/json"}, credentials: "omit", cache: "no-store",
+function tableRow(cells, cls) {
+  const row = element("tr", null, cls);
+  row.append(...cells.map((text) => element("td", text)));
+  return row;
+}
+const get = async (path) => (await request(path)).json();
+function request(path, headers = {}) {
+  return fetch(path, {headers: {...headers, Accept: "application/json"}, credentials: "omit", cache: "no-store",
     signal: AbortSignal.timeout(TIMEOUT_MS)});
-  return response.json();
 }
 function replaceIfChanged(list, cards) {
   const text = (nodes) => Array.from(nodes, (node) => node.outerHTML).join();

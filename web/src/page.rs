@@ -23,6 +23,8 @@ const SCRIPT: &str = concat!(
     include_str!("../assets/events.js"),
     include_str!("../assets/decision.js"),
     include_str!("../assets/actions.js"),
+    include_str!("../assets/backups.js"),
+    include_str!("../assets/config-history.js"),
     include_str!("../assets/updates.js"),
 );
 
