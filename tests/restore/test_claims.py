@@ -177,3 +177,17 @@ def test_a_demoted_cluster_archives_its_last_segment(single: BackupCluster) -> N
     single.run("demote-cluster", "--restore-command", "false", "--force")
     wait_until("the node is the standby leader", lambda: node.rest.healthy("/standby-leader"))
     assert single.is_archived(node.scalar("SELECT redo_wal_file FROM pg_control_checkpoint()"))
+
+
+def test_cached_history_files_expire_with_the_backups(cluster: BackupCluster) -> None:
+    def cached() -> set[int]:
+        leader = cluster.leader()
+        leader.rest.get("/backup?look=now", timeout=60).expect(200)
+        return {int(it.name.split(".")[-2], 16) for it in leader.home.glob("**/backup/*.history")}
+
+    cluster.switch_over()
+    cluster.switch_over()
+    wait_until("both files are cached", lambda: cached() == {2, 3})
+    cluster.run("backup", "--full")
+    cluster.run("backup", "--full")
+    assert cached() == {3}

@@ -11,7 +11,7 @@ use crate::server::files;
 use crate::server::state_dir::write_private;
 use pgherd_types::{Error, Lsn, Timeline, WallTime, err};
 use serde::Deserialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// A working archiver uploads a segment sooner than this.
@@ -73,6 +73,10 @@ impl Repository<'_> {
         command.args(["--recurse", &dir]);
         let entries: BTreeMap<String, Entry> = self.run_json(command, "list the archived WAL")?;
         let mut archive = Archive::new(files);
+        let mut expired: BTreeSet<_> = files::readable_entries(&self.work)
+            .map(|it| it.path())
+            .filter(|it| it.extension().is_some_and(|it| it == "history"))
+            .collect();
         for (path, entry) in &entries {
             let Some(time) = entry.time else { continue };
             let (name, at) = (
@@ -80,7 +84,10 @@ impl Repository<'_> {
                 WallTime(time * 1000),
             );
             if name.len() == 16 && name.ends_with(".history") {
-                let cached = format!("{}.{time}.{name}", catalog.system_id);
+                let cached = self
+                    .work
+                    .join(format!("{}.{time}.{name}", catalog.system_id));
+                expired.remove(&cached);
                 archive.add_history(
                     name,
                     &self.history_text(&format!("{dir}/{name}"), &cached)?,
@@ -90,20 +97,22 @@ impl Repository<'_> {
                 archive.add_segment(name, at);
             }
         }
+        for cached in expired {
+            let _ = files::remove(&cached);
+        }
         Ok(archive)
     }
 
-    /// Each file is downloaded only once.
-    fn history_text(&self, path: &str, cached: &str) -> Outcome<String> {
-        let cached = self.work.join(cached);
-        if let Some(text) = files::read(&cached)? {
+    /// Each file is downloaded once, and cached until it has expired from the repository.
+    fn history_text(&self, path: &str, cached: &Path) -> Outcome<String> {
+        if let Some(text) = files::read(cached)? {
             return Ok(String::from_utf8_lossy(&text).into_owned());
         }
         let mut command = self.command("repo-get");
         command.args(["--repo=1", path]);
         let text = self.run(command, "read a timeline history file")?;
         // The disk may be full.
-        let _ = write_private(&cached, &text, self.postgres.run_as);
+        let _ = write_private(cached, &text, self.postgres.run_as);
         Ok(text)
     }
 }
