@@ -40,6 +40,7 @@ data:
         failsafe_mode: true
         failover_consumer_slots: true
         analyze_after_promotion: true
+        max_timelines_history: 1000
         postgresql:
           use_pg_rewind: true
           parameters: {"password_encryption":"scram-sha-256","restart_after_crash":"off"}

@@ -21,6 +21,7 @@ data:
         failsafe_mode: true
         failover_consumer_slots: true
         analyze_after_promotion: true
+        max_timelines_history: 1000
         postgresql:
           use_pg_rewind: true
           parameters: {{ include "pgherd.parameters" . }}

@@ -138,6 +138,7 @@ bootstrap:
   dcs:{replication}{timeouts}{cross_site}
     failover_consumer_slots: true   # logical slots survive a leader change; replicas may restart once
     analyze_after_promotion: true   # restore autovacuum's counters after a leader change
+    max_timelines_history: 1000     # limits the size of the history key
     postgresql:
       use_pg_rewind: true        # rewind a diverged former primary; its WAL is saved first
       parameters:
