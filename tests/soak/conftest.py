@@ -21,7 +21,7 @@ from harness.products import Product
 from harness.wait import wait_until
 from harness.workload import Workload, configure_for_workload
 
-from .criteria import FULL_RUN_MINUTES
+from .criteria import FULL_RUN_MINUTES, HISTORY_ROWS
 
 START_TIMEOUT = 300
 LAYOUT = Layout("managed")
@@ -45,7 +45,7 @@ class SoakCluster(LocalCliCluster):
         repository.mkdir()
         chown_to_postgres(repository)
         super().__init__(home, pgherd, LAYOUT.database_count, network, ["--backup", str(repository)])
-        self.dynamic["backup"] = BACKUP_SCHEDULE
+        self.dynamic |= {"backup": BACKUP_SCHEDULE, "max_timelines_history": HISTORY_ROWS}
         configure_for_workload(self)
         for node in self.nodes:
             authentication = self.node_config(node)["restapi"]["authentication"]

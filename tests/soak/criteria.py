@@ -14,6 +14,8 @@ from .samples import Sample
 FULL_RUN_MINUTES = 60
 # In KiB.
 MIB = 1024
+# `max_timelines_history`, lowered so that the run reaches it.
+HISTORY_ROWS = 10
 
 
 class Criterion(NamedTuple):
@@ -53,11 +55,13 @@ CRITERIA = {
     "etcd database, KiB": Criterion(max, limit=16 * MIB),
     # etcd retains five WAL files of 64 MB, and preallocates another.
     "etcd WAL and snapshots, KiB": Criterion(max, limit=6 * 64 * MIB),
-    # These resources do not level off in an hour, and are only reported. etcd keeps its log in memory
-    # until a snapshot after 10,000 entries. The others have an entry or a file for every timeline.
+    "history key, bytes": Criterion(max, limit=HISTORY_ROWS * 100),
+    # The repository retains at most 30 minutes, and each has at most one promotion.
+    "cached timeline history, files": Criterion(max, limit=30),
+    # Each file has a line for every earlier promotion.
+    "cached timeline history, KiB": Criterion(max, limit=30 * 3),
+    # This is only reported, because etcd keeps its log in memory until a snapshot after 10,000 entries.
     "etcd memory, KiB": Criterion(median),
-    "history key, bytes": Criterion(max),
-    "cached timeline history, KiB": Criterion(max),
 }
 
 

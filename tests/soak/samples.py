@@ -55,6 +55,7 @@ def disk_usage(files: dict[str, int]) -> Sample:
     usage, remaining = {}, dict(files)
     for name, pattern in FILE_GROUPS.items():
         usage[name] = sum(remaining.pop(path) for path in list(remaining) if fnmatch(path, pattern)) / 1024
+    usage["cached timeline history, files"] = sum(fnmatch(path, FILE_GROUPS["cached timeline history, KiB"]) for path in files)
     return usage | {"other state, KiB": sum(remaining.values()) / 1024, "other state, files": len(remaining)}
 
 
