@@ -7,8 +7,10 @@ FORMAT = deb
 
 SUITES = default extended all contract explore nightly long walk versions packages image install \
 	alerts api backups busy chaos compat disks drivers hosts kubelets managed manual net restore smoke soak stores ui upgrade watchdog
-# Every suite that .ci/run omits, or those in ONLY.
-NIGHTLY = $(or $(ONLY),$(filter-out default extended all contract smoke nightly,$(SUITES)))
+# These suites combine the most features, and so are the most likely to fail.
+NIGHTLY_FIRST = hosts manual chaos restore upgrade managed busy net kubelets
+# Every suite that .ci/run omits except those in SKIP, or those in ONLY.
+NIGHTLY = $(or $(ONLY),$(filter-out $(SKIP),$(NIGHTLY_FIRST) $(filter-out default extended all contract smoke nightly $(NIGHTLY_FIRST),$(SUITES))))
 BENCHMARKS = switchover failover handover early idle defaults api etcd outage layouts disturbances kubernetes pgbouncer workload
 FORMATS = deb rpm archive image
 

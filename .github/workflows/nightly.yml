@@ -12,6 +12,8 @@ concurrency: nightly
 
 env:
   PGHERD_TEST_UPGRADE: "yes"
+  # Hosted runners have no cgroup v1.
+  SKIP: kubelets
 
 jobs:
   list:

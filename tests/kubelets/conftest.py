@@ -29,7 +29,7 @@ def build_images(cache: Path, home: Path, program: Path) -> None:
 @pytest.fixture(scope="session")
 def hosts(program: Path) -> Iterator[Hosts]:
     if not Path("/sys/fs/cgroup/memory").is_dir():
-        pytest.skip("this host cannot run the kubelets, which need cgroup v1; boot it with systemd.unified_cgroup_hierarchy=0")
+        pytest.fail("this host cannot run the kubelets, which need cgroup v1; boot it with systemd.unified_cgroup_hierarchy=0")
     cache = Path(run("sh", "scripts/download-dir")) / "kubernetes"
     Hosts(cache)("image")
     # The nodes' file systems are too large for memory.

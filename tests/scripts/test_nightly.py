@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 
@@ -26,10 +27,10 @@ def nightly(tmp_path):
     (tmp_path / "make").write_text(MAKE)
     (tmp_path / "make").chmod(0o755)
 
-    def run(*arguments, **variables):
+    def run(*arguments, checkout=REPOSITORY, **variables):
         (tmp_path / "calls").write_text("")
         environment = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}", "CARGO_TARGET_DIR": str(tmp_path)} | variables
-        result = subprocess.run([sys.executable, REPOSITORY / "scripts/test-nightly", *arguments], env=environment, check=False, timeout=180)
+        result = subprocess.run([sys.executable, checkout / "scripts/test-nightly", *arguments], env=environment, check=False, timeout=180)
         return result.returncode, [int(call.removeprefix("SEEDS=")) for call in (tmp_path / "calls").read_text().split()]
 
     return run
@@ -48,3 +49,18 @@ def test_a_part_is_stopped_at_its_deadline_and_records_its_commit(nightly, tmp_p
     saved = json.loads((tmp_path / "nightly/walk.1.json").read_text())
     head = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=REPOSITORY, text=True)
     assert (saved["result"], saved["commit"][:8]) == ("TIMED OUT", head[:8])
+
+
+def test_only_a_change_of_the_product_outdates_the_results(nightly, tmp_path, capfd):
+    checkout = tmp_path / "checkout"
+    shutil.copytree(REPOSITORY / "scripts", checkout / "scripts")
+    (checkout / "web/tests").mkdir(parents=True)
+    subprocess.run(["git", "init", "--quiet", checkout], check=True)
+    assert nightly("walk.1", "walk.3", checkout=checkout, FAILING="SEEDS=3") == (1, [1, 3])
+    for name in ("README.md", "web/tests/new.rs"):
+        (checkout / name).touch()
+    assert nightly("walk.1", checkout=checkout) == (0, [])
+    (checkout / "web/new.rs").touch()
+    assert nightly("--report", "walk.1", checkout=checkout) == (1, [])
+    assert "OUTDATED: passed" in capfd.readouterr().out
+    assert nightly("walk", checkout=checkout) == (0, [3, 2, 4, 5, 1])
