@@ -1,66 +1,24 @@
 """The routine jobs of the manual need no edited file, lose no commit, and leave the status OK."""
 
-import contextlib
 import dataclasses
 import re
-import shutil
-import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from harness.clients import Pacing, Target, Writer, create_ledger, missing_rows, query_value
+from harness.clients import create_ledger, missing_rows, query_value
 from harness.wait import wait_until
 from manual import pages
 from manual.fixtures import NewServer
 from manual.reader import STATE_TIMEOUT, Reader
-from manual.server import Server
 
+from .cluster import INIT, PGHERD, application, create_cluster, install, wait_ok, writing
 from .packages import CONFIG
 
-PGHERD = "sudo -u postgres pgherd"
 MEMBERS, SECRETS, SITES = (f"docs/operate/{name}.md" for name in ("members", "secrets", "standby-clusters"))
 ADOPTION, WAY_BACK = "docs/start/adopting-a-server.md", "## Returning to a standalone server"
-INIT = "sudo pgherd init --scope demo --members pg1=10.0.0.1,pg2=10.0.0.2,pg3=10.0.0.3 --memory 512MB --database shop --allow 10.0.0.128/25"
-
-
-def install(reader: Reader, server: Server, unused: str = "postgresql etcd") -> Server:
-    reader.servers[server.name] = server
-    shutil.copy(next(reader.checkout.glob("target/packages/pgherd_*.deb")), server.path("/root"))
-    server.check(f"apt-get update && apt-get install -y postgresql etcd-server ./pgherd_*.deb && systemctl disable --now {unused}")
-    return server
-
-
-def wait_ok(server: Server, replicas: int = 2) -> None:
-    wait_until("the status is OK", lambda: f"with {replicas} replica" in server.check(f"{PGHERD} status"), STATE_TIMEOUT, 1)
-
-
-def application(server: Server, scratch_dir: Path) -> str:
-    (scratch_dir / "ca.crt").write_text(server.check(f"{PGHERD} tls ca 2>/dev/null"))
-    return make_conninfo(server.check(f"{PGHERD} dsn --application 2>/dev/null"), sslrootcert=str(scratch_dir / "ca.crt"))
-
-
-def create_cluster(reader: Reader, scratch_dir: Path, options: str = "") -> str:
-    for server in list(reader.servers.values()):
-        install(reader, server)
-        reader.run(server.name, f"{INIT} {options}" if server.name == "pg1" else "sudo pgherd init --join")
-        server.check("systemctl enable --now pgherd")
-    wait_ok(reader.servers["pg1"])
-    dsn = application(reader.servers["pg1"], scratch_dir)
-    create_ledger(dsn)
-    return dsn
-
-
-@contextlib.contextmanager
-def writing(dsn: str) -> Iterator[Writer]:
-    with Writer(Target("application", dsn), pacing=Pacing(after_success=0.05, after_failure=0.2)) as writer:
-        wait_until("a commit before the job", lambda: writer.acks)
-        yield writer
-        since = time.monotonic()
-        wait_until("a commit after the job", lambda: writer.acks_since(since))
 
 
 def test_replacing_all_servers(reader: Reader, new_server: NewServer, scratch_dir: Path) -> None:
