@@ -105,6 +105,9 @@ $(addprefix prepare-,api compat restore soak stores ui upgrade watchdog): build
 prepare-image prepare-packages: dist
 prepare-long prepare-versions prepare-walk: deps
 	$(CARGO) test --workspace --no-run
+prepare-hosts:
+	sh scripts/install-deps dpkg-dev
+	CARGO="$(CARGO)" sh scripts/old-package
 prepare-explore:
 	$(CARGO) build --profile explore -p pgherd-sim --features mimalloc --bin explore
 

@@ -17,10 +17,14 @@ PGHERD = "sudo -u postgres pgherd"
 INIT = "sudo pgherd init --scope demo --members pg1=10.0.0.1,pg2=10.0.0.2,pg3=10.0.0.3 --memory 512MB --database shop --allow 10.0.0.128/25"
 
 
-def install(reader: Reader, server: Server, unused: str = "postgresql etcd") -> Server:
+def copy_package(reader: Reader, server: Server, package: Path | None = None) -> None:
+    shutil.copy(package or next(reader.checkout.glob("target/packages/pgherd_*.deb")), server.path("/root/pgherd_test.deb"))
+
+
+def install(reader: Reader, server: Server, unused: str = "postgresql etcd", package: Path | None = None) -> Server:
     reader.servers[server.name] = server
-    shutil.copy(next(reader.checkout.glob("target/packages/pgherd_*.deb")), server.path("/root"))
-    server.check(f"apt-get update && apt-get install -y postgresql etcd-server ./pgherd_*.deb && systemctl disable --now {unused}")
+    copy_package(reader, server, package)
+    server.check(f"apt-get update && apt-get install -y postgresql etcd-server pgbackrest ./pgherd_*.deb && systemctl disable --now {unused}")
     return server
 
 
@@ -33,9 +37,9 @@ def application(server: Server, scratch_dir: Path) -> str:
     return make_conninfo(server.check(f"{PGHERD} dsn --application 2>/dev/null"), sslrootcert=str(scratch_dir / "ca.crt"))
 
 
-def create_cluster(reader: Reader, scratch_dir: Path, options: str = "") -> str:
+def create_cluster(reader: Reader, scratch_dir: Path, options: str = "", package: Path | None = None) -> str:
     for server in list(reader.servers.values()):
-        install(reader, server)
+        install(reader, server, package=package)
         reader.run(server.name, f"{INIT} {options}" if server.name == "pg1" else "sudo pgherd init --join")
         server.check("systemctl enable --now pgherd")
     wait_ok(reader.servers["pg1"])

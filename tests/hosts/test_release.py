@@ -1,0 +1,95 @@
+"""A cluster of version 1.0 is upgraded by its package under writes, and then uses the commands of version 1.1."""
+
+import json
+import re
+import subprocess
+from pathlib import Path
+
+from harness.clients import missing_rows
+from harness.paths import REPOSITORY
+from harness.wait import wait_until
+from manual.fixtures import NewServer
+from manual.reader import STATE_TIMEOUT, Reader
+
+from .cluster import INIT, PGHERD, application, copy_package, create_cluster, install, wait_ok, writing
+
+OPTIONS = "--virtual-ip 10.0.0.10 --backup /mnt/backup/demo"
+
+
+def script_output(name: str) -> str:
+    return subprocess.check_output(["sh", REPOSITORY / "scripts" / name], text=True).strip()
+
+
+def test_upgrade_from_version_1_0(reader: Reader, new_server: NewServer, scratch_dir: Path) -> None:
+    dsn = create_cluster(reader, scratch_dir, OPTIONS, Path(script_output("old-package")))
+    pg1 = reader.servers["pg1"]
+    wait_until("the first backup exists", lambda: " full " in pg1.check(f"{PGHERD} backup list"), STATE_TIMEOUT, 1)
+    with writing(dsn) as writer:
+        upgrade(reader)
+        assert not writer.failures
+        pg1.check(f"{PGHERD} backup verify && {PGHERD} backup && {INIT} {OPTIONS}")
+        change_configuration(reader)
+        replace_member(reader, new_server)
+        pg1.check(f"{PGHERD} rotate --force && {PGHERD} dsn --application --next && {PGHERD} rotate --confirm --force")
+        wait_ok(pg1)
+    assert not missing_rows(application(pg1, scratch_dir), writer.acks)
+    assert "jdbc:postgresql://10.0.0.10" in pg1.check(f"{PGHERD} dsn --application --format jdbc")
+    pg1.run("sudo pgherd doctor --bundle")
+    pg1.check(f"tar -tf pgherd-report.tar && {PGHERD} backup && {PGHERD} backup verify")
+    add_second_site(reader, new_server)
+
+
+def upgrade(reader: Reader) -> None:
+    pg1 = reader.servers["pg1"]
+
+    def versions() -> list[str]:
+        return [json.loads(it.check("curl -s localhost:8008/patroni"))["pgherd"]["version"] for it in reader.servers.values()]
+
+    expected = ["1.0.0"] * 3
+    assert versions() == expected
+    pg1.check(f"{PGHERD} pause --wait")
+    for index, server in enumerate(reader.servers.values()):
+        copy_package(reader, server)
+        server.check("apt-get install -y ./pgherd_*.deb && systemctl restart pgherd")
+        expected[index] = script_output("version")
+        wait_until("the new agent responds", lambda: versions() == expected)
+        for other in reader.servers.values():
+            wait_until("all members are listed", lambda: len(re.findall(r"Leader\trunning|Standby\tstreaming", other.check(f"{PGHERD} list -f tsv"))) == 3)
+    pg1.check(f"{PGHERD} resume --wait")
+    wait_ok(pg1)
+
+
+def change_configuration(reader: Reader) -> None:
+    pg1 = reader.servers["pg1"]
+
+    def wait_for_rule(count: str) -> None:
+        query = "SELECT count(DISTINCT address) FROM pg_hba_file_rules WHERE address IN ('10.8.0.0', '10.9.0.0')"
+        for server in reader.servers.values():
+            wait_until("pg_hba.conf changes", lambda: server.sql(query) == count)
+
+    pg1.check(f"{PGHERD} edit-config --force -s failover_consumer_slots=true -s analyze_after_promotion=true -s max_timelines_history=1000")
+    version = re.findall(r"(?m)^version (\d+)", pg1.check(f"{PGHERD} config-history"))[-1]
+    pg1.check(f"{PGHERD} edit-config --force --allow 10.8.0.0/16 --deny 10.9.0.0/16")
+    wait_for_rule("2")
+    pg1.check(f"{PGHERD} edit-config --force --revert {version}")
+    wait_for_rule("0")
+    wait_ok(pg1)
+
+
+def replace_member(reader: Reader, new_server: NewServer) -> None:
+    pg1 = reader.servers["pg1"]
+    pg1.check(f"{PGHERD} member drain pg1 && {PGHERD} member undrain pg1")
+    wait_ok(pg1)
+    install(reader, new_server(4))
+    reader.run("pg1", f"{PGHERD} join-token pg4=10.0.0.4 --voter")
+    reader.run("pg4", "pgherd init --join && systemctl start pgherd")
+    wait_ok(pg1, 3)
+    pg1.check(f"{PGHERD} member remove pg3 --force")
+    wait_ok(pg1)
+
+
+def add_second_site(reader: Reader, new_server: NewServer) -> None:
+    pg5 = install(reader, new_server(5))
+    reader.run("pg1", f"{PGHERD} join-token --standby-cluster pg5=10.0.0.5")
+    reader.run("pg5", "pgherd init --join && systemctl start pgherd")
+    wait_until("the second site streams", lambda: pg5.sql("SELECT status FROM pg_stat_wal_receiver") == "streaming", STATE_TIMEOUT, 1)
