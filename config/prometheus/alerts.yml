@@ -2,6 +2,7 @@
 # The `for` durations exceed a switchover, a restart or a failover with `ttl: 30`, so only the last
 # alert fires on a successful failover. A major upgrade can stop servers for longer, so the rules
 # exclude the members that it has stopped, and the PgherdUpgrade alerts cover those instead.
+# `runbook` is a page of the manual, which the packages install below /usr/share/doc/pgherd.
 groups:
   - name: pgherd
     rules:
@@ -14,6 +15,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.scope }} has no leader: applications cannot write"
           remedy: "Run `pgherd list` and `pgherd explain` on any node to see why no member is promoted."
+          runbook: "docs/operate/no-primary.md"
 
       - alert: PostgresClusterHasTwoPrimaries
         expr: sum by (scope) (patroni_primary) > 1
@@ -22,6 +24,7 @@ groups:
         annotations:
           summary: "Possible split-brain: cluster {{ $labels.scope }} reports {{ $value }} primaries"
           remedy: "Stop the primary that `pgherd list` does not show as the leader, and preserve its data directory."
+          runbook: "docs/operate/troubleshooting.md#the-cluster-has-two-primaries"
 
       - alert: PgherdAgentDown
         expr: up{job="pgherd"} == 0 unless on (instance) last_over_time(pgherd_drained[7d]) == 1
@@ -30,6 +33,7 @@ groups:
         annotations:
           summary: "The REST API of {{ $labels.instance }} is unreachable"
           remedy: "Check `systemctl status pgherd` and the agent's log on that node."
+          runbook: "docs/operate/troubleshooting.md#the-agent-does-not-start"
 
       - alert: PostgresDown
         expr: |
@@ -41,6 +45,7 @@ groups:
         annotations:
           summary: "PostgreSQL on {{ $labels.name }} ({{ $labels.scope }}) is not running"
           remedy: "Run `pgherd explain` for that member to see what it is waiting for."
+          runbook: "docs/operate/troubleshooting.md#postgresql-does-not-start"
 
       - alert: PostgresLoginRefused
         expr: pgherd_postgres_login_refused == 1
@@ -49,6 +54,7 @@ groups:
         annotations:
           summary: "PostgreSQL on {{ $labels.name }} ({{ $labels.scope }}) rejects the agent's connections"
           remedy: "The pgherd log shows the cause: password, pg_hba.conf or too many connections."
+          runbook: "docs/operate/troubleshooting.md#the-rest-api-or-postgresql-rejects-a-connection"
 
       - alert: PostgresReplicaNotStreaming
         expr: |
@@ -61,6 +67,7 @@ groups:
         annotations:
           summary: "Replica {{ $labels.name }} ({{ $labels.scope }}) is not streaming"
           remedy: "`pgherd list` shows the reason for the member."
+          runbook: "docs/operate/troubleshooting.md#a-replica-is-not-streaming"
 
       - alert: PostgresReplicaLags
         expr: |
@@ -72,6 +79,7 @@ groups:
         annotations:
           summary: "Replica {{ $labels.name }} ({{ $labels.scope }}) is {{ $value | humanize1024 }}B behind"
           remedy: "Check for long-running queries on the replica, a slow disk or a slow network. See maximum_lag_on_failover."
+          runbook: "docs/operate/troubleshooting.md#replication-lag-is-growing"
 
       # The slot of a standby that an upgrade keeps on the old version is inactive on purpose. It is
       # reported only once it retains more WAL than there is free disk space.
@@ -86,6 +94,7 @@ groups:
         annotations:
           summary: "Slot {{ $labels.slot }} on {{ $labels.name }} ({{ $labels.scope }}) retains {{ $value | humanize1024 }}B of WAL"
           remedy: "Start its consumer, or drop the slot. max_slot_wal_keep_size limits the WAL that slots retain."
+          runbook: "docs/reference/events.md#slot-warnings"
 
       - alert: PostgresNoSynchronousStandby
         expr: |
@@ -96,6 +105,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.scope }} has no synchronous standby"
           remedy: "Commits are stored on the primary only, or block if synchronous_mode_strict is on. Restore a replica."
+          runbook: "docs/operate/troubleshooting.md#a-replica-is-not-streaming"
 
       - alert: PostgresPendingRestart
         expr: patroni_pending_restart == 1
@@ -104,6 +114,7 @@ groups:
         annotations:
           summary: "A parameter change on {{ $labels.name }} ({{ $labels.scope }}) requires a restart"
           remedy: "Run `pgherd restart CLUSTER MEMBER --pending` in a maintenance window."
+          runbook: "docs/operate/upgrades.md#rolling-restart"
 
       - alert: PgherdMaintenanceModeForgotten
         expr: max by (scope) (patroni_is_paused) == 1
@@ -112,6 +123,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.scope }} is in maintenance mode: automatic failover is disabled"
           remedy: "Run `pgherd resume` to leave maintenance mode."
+          runbook: "docs/operate/maintenance-mode.md#leaving-maintenance-mode"
 
       # Only `converting` takes longer with a large schema. Raise its offset if `pgherd upgrade --check`
       # estimates a pause of more than ten minutes.
@@ -125,6 +137,7 @@ groups:
         annotations:
           summary: "The major upgrade of cluster {{ $labels.scope }} is stuck in phase {{ $labels.phase }}: applications cannot write"
           remedy: "Run `pgherd explain`. Return to the old version with `pgherd upgrade --abort`, or with `--revert` in phase switching."
+          runbook: "docs/operate/major-upgrade.md#if-the-upgrade-fails"
 
       - alert: PgherdUpgradeFailing
         expr: pgherd_upgrade_errors > 0
@@ -133,6 +146,7 @@ groups:
         annotations:
           summary: "{{ $labels.name }} ({{ $labels.scope }}) cannot complete the major upgrade"
           remedy: "`pgherd list` shows the error. WAL is not archived, and accumulates, while after_upgrade fails."
+          runbook: "docs/operate/major-upgrade.md#if-the-upgrade-fails"
 
       - alert: PgherdUpgradeUnfinished
         expr: max by (scope) (pgherd_upgrade_phase)
@@ -141,13 +155,15 @@ groups:
         annotations:
           summary: "The major upgrade of cluster {{ $labels.scope }} has been unconfirmed or unfinished for a day"
           remedy: "Run `pgherd upgrade` to see its phase, and `pgherd upgrade --confirm` to upgrade the standby that was kept on the old version."
+          runbook: "docs/operate/major-upgrade.md#confirming-or-rolling-back"
 
       - alert: PgherdBackupDamaged
         expr: pgherd_backup_problem{problem="backup_damaged"} == 1
         labels: {severity: critical}
         annotations:
           summary: "The latest backup of cluster {{ $labels.scope }} has found damaged pages on the primary"
-          remedy: "`pgherd status` names the file, and the clean backup that is retained."
+          remedy: "`pgherd status` names the file, and the clean backup that is retained. Switch over, reinitialize the damaged member, and run `pgherd backup --full`."
+          runbook: "docs/reference/backups.md#damaged-pages-and-retention"
 
       - alert: PgherdBackupProblem
         expr: pgherd_backup_problem{problem!="backup_damaged"} == 1
@@ -156,6 +172,7 @@ groups:
         annotations:
           summary: "{{ $labels.name }} ({{ $labels.scope }}) reports the backup problem {{ $labels.problem }}"
           remedy: "`pgherd status` shows the cause. WAL accumulates on the primary while archiving fails."
+          runbook: "docs/reference/conditions.md"
 
       # Also covers a schedule that was disabled and forgotten.
       - alert: PgherdBackupTooOld
@@ -165,6 +182,7 @@ groups:
         annotations:
           summary: "The latest backup of cluster {{ $labels.scope }} is {{ $value | humanizeDuration }} old"
           remedy: "Run `pgherd backup`, and check the schedule with `pgherd backup list`."
+          runbook: "docs/operate/backups.md#taking-backups"
 
       # Raise the duration if `pgherd backup verify` reports a longer one.
       - alert: PgherdRestoreBlocksWrites
@@ -174,6 +192,7 @@ groups:
         annotations:
           summary: "A restore of cluster {{ $labels.scope }} has paused writes for an hour"
           remedy: "`pgherd restore` shows its progress, and `pgherd restore --revert` returns to the previous data."
+          runbook: "docs/operate/backups.md#point-in-time-recovery"
 
       - alert: PgherdRestoreUnfinished
         expr: max by (scope) (pgherd_restore_phase{phase="unconfirmed"})
@@ -182,6 +201,7 @@ groups:
         annotations:
           summary: "The restore of cluster {{ $labels.scope }} has been unconfirmed for a day, and a standby is still stopped"
           remedy: "Check the data, and run `pgherd restore --finish`."
+          runbook: "docs/operate/backups.md#point-in-time-recovery"
 
       - alert: PgherdEtcdUnreachable
         expr: pgherd_dcs_lost_seconds > 10
@@ -190,6 +210,7 @@ groups:
         annotations:
           summary: "{{ $labels.name }} ({{ $labels.scope }}) cannot reach the DCS"
           remedy: "A primary that cannot reach the DCS is fenced when its lease expires, unless failsafe_mode is on. Check the DCS (etcd, Consul, ZooKeeper or the Kubernetes API server) and the network."
+          runbook: "docs/operate/troubleshooting.md#the-dcs-is-unreachable"
 
       - alert: PgherdEtcdTrouble
         expr: pgherd_dcs_troubles > 0
@@ -198,6 +219,7 @@ groups:
         annotations:
           summary: "The DCS of cluster {{ $labels.scope }} reports {{ $value }} problem(s)"
           remedy: "See the pgherd log on {{ $labels.name }} for details."
+          runbook: "docs/operate/troubleshooting.md#the-dcs-is-unreachable"
 
       # Every agent reports its own view of the managed store, and an isolated one sees no quorum.
       # The next two rules therefore use the best view.
@@ -208,6 +230,7 @@ groups:
         annotations:
           summary: "The store of cluster {{ $labels.scope }} has no quorum: no member can hold the leader lock"
           remedy: "Start a majority of the members that `pgherd store status` lists. Run `pgherd store recover` only if they are permanently lost."
+          runbook: "docs/operate/no-primary.md"
 
       - alert: PgherdStoreToleratesNoFailure
         expr: |
@@ -218,6 +241,7 @@ groups:
         annotations:
           summary: "The store of cluster {{ $labels.scope }} loses its quorum if one more member fails"
           remedy: "Repair or replace the member that `pgherd store status` shows as unhealthy, and postpone maintenance of the others."
+          runbook: "docs/operate/members.md#replacing-a-server"
 
       - alert: PgherdStoreCriticalProblem
         expr: max by (scope, id) (pgherd_store_problems{level="critical", id!~"store_no_quorum|store_waiting"}) > 0
@@ -226,6 +250,7 @@ groups:
         annotations:
           summary: "The store of cluster {{ $labels.scope }} has the critical problem {{ $labels.id }}"
           remedy: "Run `pgherd doctor` for the cause and the remedy."
+          runbook: "docs/reference/conditions.md"
 
       - alert: PgherdStoreLastingProblem
         expr: |
@@ -236,6 +261,7 @@ groups:
         annotations:
           summary: "The store of cluster {{ $labels.scope }} has had the problem {{ $labels.id }} for 15 minutes"
           remedy: "Run `pgherd doctor` on a node that reports it in pgherd_store_problems."
+          runbook: "docs/reference/conditions.md"
 
       # Omits what a more specific rule reports.
       - alert: PgherdCondition
@@ -252,6 +278,7 @@ groups:
         annotations:
           summary: "{{ $labels.name }} ({{ $labels.scope }}) has the condition {{ $labels.id }}"
           remedy: "Run `pgherd status` for the cause and the remedy."
+          runbook: "docs/reference/conditions.md"
 
       - alert: PgherdCertificateExpires
         expr: pgherd_certificate_valid_until_seconds - time() < 14 * 86400
@@ -259,6 +286,7 @@ groups:
         annotations:
           summary: "The REST certificate of {{ $labels.name }} ({{ $labels.scope }}) expires in {{ $value | humanizeDuration }}"
           remedy: "Replace the files of restapi.certfile and restapi.keyfile, then run `pgherd reload`."
+          runbook: "docs/operate/rest-api-certificates.md#your-own-certificates"
 
       - alert: PostgresFailedOver
         expr: max by (scope) (increase(pgherd_failovers_total[10m])) > 0
@@ -266,3 +294,4 @@ groups:
         annotations:
           summary: "An unplanned failover occurred in cluster {{ $labels.scope }}"
           remedy: "Run `pgherd events --type leader,role` to see the sequence of events."
+          runbook: "docs/operate/troubleshooting.md#an-unexpected-failover-occurred"
