@@ -5,7 +5,7 @@ SUITE = default
 NAME = switchover
 FORMAT = deb
 
-SUITES = default extended all contract explore nightly long walk versions packages image install \
+SUITES = default extended all contract explore nightly slow long walk versions packages image install \
 	alerts api backups busy chaos compat disks drivers hosts kubelets managed manual net restore smoke soak stores ui upgrade watchdog
 # These suites combine the most features, and so are the most likely to fail.
 NIGHTLY_FIRST = hosts manual chaos restore upgrade managed busy net kubelets
@@ -103,7 +103,7 @@ $(addprefix test-,$(SUITES)): test-%: prepare-%
 $(addprefix prepare-,alerts backups busy chaos disks drivers hosts kubelets managed manual net): debug
 $(addprefix prepare-,api compat restore soak stores ui upgrade watchdog): build
 prepare-image prepare-packages: dist
-prepare-long prepare-versions prepare-walk: deps
+prepare-long prepare-slow prepare-versions prepare-walk: deps
 	$(CARGO) test --workspace --no-run
 prepare-hosts:
 	sh scripts/install-deps dpkg-dev
@@ -111,11 +111,11 @@ prepare-hosts:
 prepare-explore:
 	$(CARGO) build --profile explore -p pgherd-sim --features mimalloc --bin explore
 
-test-default test-extended: test-%: deps
+test-default test-extended test-slow: test-%: deps
 	$(test_env) sh scripts/test $*
 
 test-all: test-default
-	@$(MAKE) --no-print-directory test-extended
+	@$(MAKE) --no-print-directory test-extended test-slow
 
 test-nightly:
 	@python3 scripts/test-nightly $(if $(DEADLINE),--deadline $(DEADLINE)) $(if $(AGAIN),--again) $(NIGHTLY)

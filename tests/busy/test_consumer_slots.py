@@ -59,7 +59,7 @@ def test_a_consumer_misses_no_row_in_a_rolling_restart_or_a_failover(cluster) ->
     wait_until("the copies are dropped", lambda: not any(map(logical_slots, cluster.nodes)))
 
 
-@variants("witness", witness_pg15=pytest.mark.smoke)
+@variants("witness")
 def test_only_an_operator_restarts_the_last_synchronous_standby(cluster) -> None:
     primary = cluster.bootstrap(**SHORT_TTL, postgresql={"parameters": {"wal_level": "logical"}})
     (standby,) = cluster.others(primary)

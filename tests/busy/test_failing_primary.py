@@ -87,7 +87,7 @@ def test_repeated_backend_crashes_leave_no_commit_without_a_standby(cluster) -> 
     cluster.assert_commits_waited()
 
 
-@variants("witness", witness_pg15=pytest.mark.smoke)
+@variants("witness")
 def test_a_missing_session_library_is_reported(cluster) -> None:
     primary = cluster.bootstrap()
     for library, is_missing in (("auto_explian", True), ("auto_explain", False)):

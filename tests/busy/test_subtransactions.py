@@ -69,7 +69,7 @@ def test_a_waiting_commit_stays_invisible_while_a_standby_without_it_can_be_prom
         assert node.scalar(f"SELECT {HAS_WAITING_ROW}") == (successor is primary)
 
 
-@variants(witness_pg18=pytest.mark.smoke)
+@variants()
 def test_the_primary_boots_late_after_a_blackout(cluster) -> None:
     primary = cluster.bootstrap(**SHORT_TTL)
     with blackout(cluster, primary):

@@ -77,7 +77,7 @@ def test_an_unfit_standby_leaves_the_quorum_and_loses_the_early_failover(cluster
     cluster.assert_recovers()
 
 
-@variants("quorum", quorum_pg15=pytest.mark.smoke)
+@variants("quorum")
 def test_an_asynchronous_standby_catches_up_from_an_unfit_one(cluster) -> None:
     primary = bootstrap_with_libraries(cluster)
     unfit, fit = cluster.others(primary)
@@ -108,7 +108,7 @@ def test_only_differences_that_affect_applications_are_reported(cluster) -> None
         assert any(subject in text for text in texts), texts
 
 
-@variants("witness", witness_pg15=pytest.mark.smoke)
+@variants("witness")
 def test_the_procedure_for_an_operating_system_upgrade(cluster) -> None:
     """A preloaded library reports the version of glibc, from which PostgreSQL takes that of a collation."""
     shutil.copytree("/usr/lib/locale/C.utf8", cluster.home / "locale/en_US.utf8")

@@ -59,7 +59,7 @@ def test_wal_beyond_the_limit_is_dropped_and_a_backup_follows(scratch_dir: Path,
         assert "archive_gap" in primary.problems()
 
 
-@pytest.mark.parametrize("event", ["switchover", pytest.param("crash", marks=pytest.mark.smoke)])
+@pytest.mark.parametrize("event", ["switchover", "crash"])
 def test_a_former_primary_rejoins_and_keeps_its_wal_while_the_repository_hangs(scratch_dir: Path, pgherd: Product, event: str) -> None:
     with BackupCluster(scratch_dir, pgherd, size=2) as cluster:
         former = cluster.bootstrap()
