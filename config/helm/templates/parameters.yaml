@@ -49,7 +49,7 @@ spec:
               query() { PGPASSWORD=$PATRONI_SUPERUSER_PASSWORD psql -XAtc "$1"; }
               has_reloaded() { [ "$(query "SELECT extract(epoch FROM pg_conf_load_time()) > $loaded")" = t ]; }
               reports_restart() { pgherd list -f tsv | grep -q 'Leader.*[*]'; }
-              wait_for() { for _ in $(seq 60); do "$1" && return; sleep 1; done; return 1; }
+              wait_for() { for _ in $(seq 30); do "$1" && return; sleep 1; done; return 1; }
 
               loaded=$(query 'SELECT extract(epoch FROM pg_conf_load_time())') || loaded=0
               before=$(pgherd show-config)
@@ -59,10 +59,14 @@ spec:
               version=$(pgherd config-history | awk '/^version / { last = $2 } END { print last }')
               printenv CHANGE | pgherd edit-config --apply - "$@" --force --quiet
               [ "$(pgherd show-config)" != "$before" ] || exit 0
-              wait_for has_reloaded || echo "the primary has not reloaded its configuration"
-              pending=$(query 'SELECT count(*) FROM pg_settings WHERE pending_restart')
-              [ "$pending" != 0 ] || exit 0
-              wait_for reports_restart && pgherd restart --rolling --pending --force && exit 0
+              if ! wait_for has_reloaded 2>/dev/null; then
+                  echo "no primary has loaded the parameters yet; pgherd list will show whether they need a restart"
+                  exit 0
+              fi
+              # Unlike pg_settings.pending_restart, this view forgets a change that has been reverted.
+              [ "$(query 'SELECT count(error) FROM pg_file_settings')" != 0 ] || exit 0
+              wait_for reports_restart || echo "the leader reports no pending restart"
+              pgherd restart --rolling --pending --force && exit 0
               echo "restoring the previous parameters"
               pgherd edit-config --revert "$version" --force --quiet
               exit 1
