@@ -153,6 +153,18 @@ def test_failover_to_an_asynchronous_standby(incident: Incident) -> None:
     incident.set_tags()
 
 
+@pytest.mark.smoke
+def test_undraining_the_last_standby(incident: Incident) -> None:
+    _, failover, _ = step(6)
+    incident.run("member drain pg2 --allow-degraded")
+    incident.primary.kill()
+    incident.diagnose("NotAllowedToPromote")
+    incident.run("member undrain pg2")
+    incident.diagnose("NotSynchronous")
+    incident.run(failover)
+    incident.assert_primary_returns()
+
+
 def test_failover_to_an_unregistered_standby(incident: Incident) -> None:
     _, failover, with_statement = step(6)
     incident.survivor.terminate()

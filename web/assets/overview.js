@@ -61,9 +61,9 @@ function renderOperation(operation) {
 }
 function renderButtons(isConnected) {
   const leader = summary && summary.members.find(isLeader);
-  $("restart").disabled = $("pause").disabled = !isConnected;
+  $("restart").disabled = $("pause").disabled = $("undrain").disabled = !isConnected;
   $("reinit").disabled = !isConnected || (!!leader && leader.name === summary.name);
-  $("drain").disabled = $("undrain").disabled = !isConnected || !leader;
+  $("drain").disabled = !isConnected || !leader;
   show("undrain", !!summary && membersDrained(true).length > 0);
   $("switchover").disabled = !isConnected || !leader || !switchoverCandidates().length;
 }

@@ -15,7 +15,14 @@ use pgherd_types::{
 /// Includes a switchover, and the expiry of a failed member's key.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The leader's next write.
+/// Without a leader, a member undrains itself, because it may be the only candidate.
+pub(super) fn needs_no_leader(cluster: &Cluster, change: &MemberChange) -> bool {
+    cluster.leader.is_none()
+        && change.action == MemberAction::Undrain
+        && cluster.members.contains_key(&change.member)
+}
+
+/// This member's next write.
 pub(super) fn advance(
     view: &View,
     cluster: &Cluster,
@@ -23,7 +30,9 @@ pub(super) fn advance(
     change: &MemberChange,
     now: Instant,
 ) -> Option<DcsWrite> {
-    view.serving().filter(|_| view.leads(now))?;
+    if change.member != view.me.name || !needs_no_leader(cluster, change) {
+        view.serving().filter(|_| view.leads(now))?;
+    }
     let end = |error| {
         let ended = MemberChange {
             has_ended: true,

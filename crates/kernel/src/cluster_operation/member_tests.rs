@@ -122,3 +122,26 @@ fn a_removed_member_stays_stopped() {
         (crate::Action::Hold, "MemberRemoved")
     );
 }
+
+#[test]
+fn without_a_leader_a_member_undrains_itself() {
+    for name in ["a", "b"] {
+        let mut case = replica();
+        case.cluster = recorded(healthy(), name, RecordedState::Drained).cluster;
+        case.cluster.leader = None;
+        assert!(request(&case, MemberAction::Drain, name, "", true).is_err());
+        let operation = request(&case, MemberAction::Undrain, name, "", false).unwrap();
+        let (view, decision) = case
+            .with_view(|it| {
+                it.cluster_operation
+                    .operation_read(Some(&operation), it.began)
+            })
+            .with_cluster(|it| it.operation = Some(operation))
+            .decide();
+        let undrains = |it: &DcsWrite| matches!(it, DcsWrite::Records(new) if new.is_active(name));
+        assert_eq!(
+            decision.upkeep.writes.iter().any(undrains),
+            view.me.name.as_str() == name
+        );
+    }
+}

@@ -1,7 +1,7 @@
 //! Validates an operator's request against the cluster, and plans the operation.
 
 use super::upgrade_state::lineage;
-use super::{member_request, restore_request, rotation, steps, upgrade_keep};
+use super::{member_change, member_request, restore_request, rotation, steps, upgrade_keep};
 use alloc::vec::Vec;
 use pgherd_types::{
     Cluster, ClusterOperation, Keep, Member, MemberChange, OperationRequest, Plan, RestartPhase,
@@ -85,7 +85,12 @@ pub fn plan(
             if let Some(same) = active.filter(|it| it.member_change() == Some(&change)) {
                 return Ok(same.clone());
             }
-            leader_for_new(cluster)?;
+            // This request replaces a member change that has lost its leader.
+            if !member_change::needs_no_leader(cluster, &change) {
+                leader_for_new(cluster)?;
+            } else if active.is_none_or(|it| it.member_change().is_none()) {
+                require_idle(cluster)?;
+            }
             member_request::check(cluster, settings, &change, machines, *allow_degraded)?;
             Plan::Member(change)
         }
