@@ -36,6 +36,10 @@ pub fn verdict(cluster: &Cluster, conditions: &[Reported]) -> Option<Verdict> {
         (None, _, Some(problem)) => {
             return Some(Verdict::new(level, Answer::Unknown, problem.text));
         }
+        (None, ..) if cluster.leader.is_none() => (
+            Answer::Unknown,
+            "not known without a primary; pgherd backup list reads the repository".to_owned(),
+        ),
         (None, ..) => (
             Answer::Unknown,
             "no primary has reported a backup".to_owned(),
