@@ -25,9 +25,11 @@ pub struct HostReport {
 }
 
 impl HostReport {
+    /// The limit for each published list. That of the tables also ends with the number of the others.
+    pub const ITEMS_MAX: usize = 20;
+
     pub fn unlogged_warning(&self) -> Option<String> {
-        // A published list has at most 20 names and the number of the others.
-        let tables = match self.unlogged_tables.split_at_checked(20) {
+        let tables = match self.unlogged_tables.split_at_checked(Self::ITEMS_MAX) {
             Some((first, [_, _, ..])) => format!("{}, and more", first.join(", ")),
             _ => self.unlogged_tables.join(", "),
         };

@@ -25,9 +25,6 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
-/// Every member reads every member key, so its lists are limited.
-const ITEMS_MAX: usize = 20;
-
 #[derive(Debug, Default)]
 pub struct HostCheck {
     databases: BTreeMap<String, Visit>,
@@ -221,13 +218,13 @@ impl HostCheck {
             );
             unlogged_tables.extend_from_slice(&scan.unlogged_tables);
         }
-        if let Some(omitted @ 1..) = unlogged_tables.len().checked_sub(ITEMS_MAX) {
-            unlogged_tables.truncate(ITEMS_MAX);
+        if let Some(omitted @ 1..) = unlogged_tables.len().checked_sub(HostReport::ITEMS_MAX) {
+            unlogged_tables.truncate(HostReport::ITEMS_MAX);
             unlogged_tables.push(format!("and {omitted} more"));
         }
         HostResult {
             report: HostReport {
-                defects: defects.into_iter().take(ITEMS_MAX).collect(),
+                defects: defects.into_iter().take(HostReport::ITEMS_MAX).collect(),
                 parameters: self.profile.parameters.clone(),
                 certificate_names: self.profile.certificate_names.clone(),
                 unlogged_tables,
