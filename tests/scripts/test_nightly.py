@@ -57,10 +57,10 @@ def test_only_a_change_of_the_product_outdates_the_results(nightly, tmp_path, ca
     (checkout / "web/tests").mkdir(parents=True)
     subprocess.run(["git", "init", "--quiet", checkout], check=True)
     assert nightly("walk.1", "walk.3", checkout=checkout, FAILING="SEEDS=3") == (1, [1, 3])
-    for name in ("README.md", "web/tests/new.rs"):
+    for name in ("README.md", "web/tests/documents"):
         (checkout / name).touch()
     assert nightly("walk.1", checkout=checkout) == (0, [])
-    (checkout / "web/new.rs").touch()
+    (checkout / "Cargo.toml").touch()
     assert nightly("--report", "walk.1", checkout=checkout) == (1, [])
     assert "OUTDATED: passed" in capfd.readouterr().out
     assert nightly("walk", checkout=checkout) == (0, [3, 2, 4, 5, 1])
