@@ -190,6 +190,7 @@ def test_status_comes_first_on_a_phone(page):
         assert page.driver.execute_script("return document.documentElement.scrollWidth") <= 360
         (answers_end,) = page.values("#answers", "e.getBoundingClientRect().bottom + scrollY")
         assert answers_end <= 740
+        assert min(page.values("#lines svg", "e.getBoundingClientRect().width")) > 150
         assert answers_end < min(page.values("main button", "e.getBoundingClientRect().top + scrollY"))
 
 
