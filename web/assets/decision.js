@@ -1,10 +1,13 @@
 // This node's current decision, from GET /explain.
 // A standby's reason is what it would log in an election, so it is reworded as a prediction.
-function candidateText({leads, could_lead, outranked, host_defects, reason}) {
+function candidateText({leads, could_lead, outranked, obstacle, host_defects, reason}) {
   if (leads) return "holds the leader lock";
   if (could_lead) return "can take over" + (host_defects ? `, but its host is unfit: ${listed(host_defects)}` : "");
-  const cause = reason.text.replace(/^(following a different leader because i am not the healthiest node|(no )?leader race( yet)?): /, "");
-  return `${outranked ? "ranks below another member" : "would not take over"}: ${cause}`;
+  const [text, hint] = reason.text.split("; hint: ");
+  const cause = summary?.pause ? "maintenance mode is on" : obstacle || text.replace(/^[^:]*(healthiest node|leader race)[^:]*: /, "");
+  // A hint can recommend a failover with data loss, which is wrong while there is a leader.
+  const remedy = hint && summary && !summary.members.some(isLeader) ? `; hint: ${hint}` : "";
+  return `${outranked ? "ranks below another member" : "would not take over"}: ${cause}${remedy}`;
 }
 function renderDecision(explanation) {
   if (!explanation.members) { setText("decision", explanation.error || "no explanation"); return; }
