@@ -108,6 +108,7 @@ class TestRoutine:
         with release.writing("three members become one"):
             release.follow("Upgrading and scaling", 1)
             release.wait_ready(1)
+        wait_until("no member is missed", lambda: "has left" not in release.pgherd("status || true"), interval=2)
         release.pgherd("pause --wait")
         release.sh("kubectl delete pod demo-0")
         with release.writing("two members are rolled out"):

@@ -228,6 +228,7 @@ fn cluster() -> impl Strategy<Value = Cluster> {
                 sync,
             )| Cluster {
                 terminating: Default::default(),
+                pods: None,
                 lock_end: None,
                 operation: None,
                 operation_revision: None,

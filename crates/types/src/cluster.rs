@@ -138,6 +138,8 @@ pub struct Cluster {
     pub records: MemberRecords,
     /// On Kubernetes, the members whose Pods are being deleted.
     pub terminating: BTreeSet<MemberName>,
+    /// On Kubernetes, all Pods of the cluster, including those without a running agent.
+    pub pods: Option<BTreeSet<MemberName>>,
 }
 
 impl Cluster {

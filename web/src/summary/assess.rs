@@ -66,6 +66,10 @@ pub fn summary(inputs: &Inputs) -> Summary {
     };
     let mut departed = inputs.departures.clone();
     departed.retain(|name, _| observed.member(name).is_none() && cluster.records.is_active(name));
+    // A StatefulSet replaces a deleted Pod at once, unless it was scaled down.
+    if let Some(pods) = &cluster.pods {
+        departed.retain(|name, _| pods.contains(&name.as_str().into()));
+    }
 
     let conditions = conditions::reported(&observed);
     let mut problems = health::problems(&observed, &conditions, &departed);

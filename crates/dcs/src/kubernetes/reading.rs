@@ -173,6 +173,12 @@ impl Kubernetes {
         cluster.status_is_leaders = cluster.leader.is_some()
             && self.successor().is_none()
             && (cache.object(&Id::Leader)).is_some_and(keys::status_is_leaders);
+        cluster.pods = Some(
+            cache
+                .objects(Kind::Pods)
+                .map(|it| it.name.as_str().into())
+                .collect(),
+        );
         let terminating = cache.objects(Kind::Pods).filter(|it| it.is_terminating);
         cluster.terminating = terminating.map(|it| it.name.as_str().into()).collect();
         Reading {
