@@ -24,9 +24,9 @@ IMAGE = "localhost/pgherd"
 WRITES_WITHIN = float(os.environ.get("PGHERD_TEST_WRITES_WITHIN_S", "inf"))
 
 
-def run(*command: object, cwd: Path = REPOSITORY, stdin: str = "", **variables: object) -> str:
+def run(*command: object, cwd: Path = REPOSITORY, **variables: object) -> str:
     environment = os.environ | {name: str(value) for name, value in variables.items()}
-    result = subprocess.run([str(it) for it in command], cwd=cwd, env=environment, input=stdin, capture_output=True, text=True, check=False, timeout=1200)
+    result = subprocess.run([str(it) for it in command], cwd=cwd, env=environment, input="", capture_output=True, text=True, check=False, timeout=1200)
     assert result.returncode == 0, f"{command}: {result.stdout[-3000:]}{result.stderr[-3000:]}"
     return result.stdout.strip()
 
@@ -45,13 +45,13 @@ class Release:
         self.hosts, self.home = hosts, home
         (home / "config").symlink_to(REPOSITORY / "config")
 
-    def sh(self, commands: str, stdin: str = "") -> str:
+    def sh(self, commands: str) -> str:
         path = f"{self.hosts.home}/tools/bin:{Path(os.environ['PGHERD_TEST_HELM']).parent}:{os.environ['PATH']}"
         with entered(self.hosts.control):
-            return run("bash", "-ec", commands, cwd=self.home, stdin=stdin, PATH=path, HOME=self.home, KUBECONFIG=self.hosts.home / "cluster/etc/config")
+            return run("bash", "-ec", commands, cwd=self.home, PATH=path, HOME=self.home, KUBECONFIG=self.hosts.home / "cluster/etc/config")
 
-    def follow(self, section: str, block: int = 0, stdin: str = "") -> str:
-        return self.sh(pages.scripts(PAGE, f"## {section}")[block].replace("REGISTRY/", "localhost/"), stdin)
+    def follow(self, section: str, block: int = 0) -> str:
+        return self.sh(pages.scripts(PAGE, f"## {section}")[block].replace("REGISTRY/", "localhost/"))
 
     def upgrade(self, values: str) -> None:
         self.sh(f"helm upgrade demo config/helm --reset-then-reuse-values --set {values} --wait")

@@ -144,10 +144,12 @@ class TestDisasterRecovery:
                 release.upgrade("fromBackup.repository=s3://backups/demo")
             release.sh("helm uninstall demo --wait --cascade foreground; kubectl delete pvc --all")
 
+            release.sh(f"helm install demo config/helm --set image={IMAGE}:1")
+            wait_until("the cause is reported", lambda: "pgherd remove" in release.sh("kubectl exec demo-0 -- pgherd status || true"), interval=2)
+
             values["fromBackup"] = {"options": options}
             follow("Recovering from a backup")
-            wait_until("the cause is reported", lambda: "pgherd remove" in release.sh("kubectl exec demo-0 -- pgherd status || true"), interval=2)
-            release.follow("Recovering from a backup", 1, "demo\nYes I am aware\n")
+            follow("Recovering from a backup", 1)
             release.wait_ok()
             release.assert_has(writer)
 

@@ -1,8 +1,7 @@
 {{- with lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-pgherd") }}
 {{- $source := get .data "pgherd.yml" | fromYaml | dig "bootstrap" "from_backup" dict }}
-{{- /* A rollout does not replace Pods that are waiting for a database, and they could create an empty one. */}}
 {{- if and $.Values.fromBackup (ne (toJson $.Values.fromBackup) (toJson $source)) }}
-{{- fail "fromBackup applies only to a new installation; hint: run helm uninstall first, which deletes no volume" }}
+{{- fail "fromBackup applies only to a new installation; hint: install under another name, or run helm uninstall first and delete the volumes and ConfigMaps" }}
 {{- end }}
 {{- end -}}
 # The agents' configuration file. Names, addresses and passwords come from the StatefulSet's

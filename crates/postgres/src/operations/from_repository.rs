@@ -390,10 +390,11 @@ pub fn require_unused_repository(
     };
     match Repository::open(own, options, work, control)?.catalog()? {
         Some(_) => bail!(
-            "the repository {} already has the stanza {}, which belongs to another cluster",
+            "the repository {} already has the stanza {}, which may have newer data than the backup to restore",
             own.location,
             own.stanza,
-            hint = "choose another repository for the backups of the new one"
+            hint = "if it has the lost cluster's latest backups, restore from it instead; in either \
+                    case, give the new cluster an unused repository"
         ),
         None => Ok(()),
     }
