@@ -27,6 +27,8 @@ metadata:
 spec:
   backoffLimit: 0
   activeDeadlineSeconds: 3600
+  # Without Helm, nothing else deletes this Job, and it cannot be updated.
+  ttlSecondsAfterFinished: 120
   template:
     spec:
       {{- include "pgherd.pod" . | nindent 6 }}
@@ -51,6 +53,8 @@ spec:
               reports_restart() { pgherd list -f tsv | grep -q 'Leader.*[*]'; }
               wait_for() { for _ in $(seq 30); do "$1" && return; sleep 1; done; return 1; }
 
+              # A new cluster takes its parameters from bootstrap.dcs.
+              case $(pgherd show-config 2>&1) in *"has no dynamic configuration"*) exit 0 ;; esac
               loaded=$(query 'SELECT extract(epoch FROM pg_conf_load_time())') || loaded=0
               before=$(pgherd show-config)
               for name in $(printf '%s\n' "$before" | sed -n 's/^ *helm.parameters: //p' | tr ,\' ' '); do
