@@ -49,9 +49,12 @@ pub fn find_subnet(address: IpAddr) -> Option<(String, u8)> {
         let prefix_len = u8::try_from(bits).ok()?;
         let without_label = entry.interface_name.split(':').next()?.to_owned();
         (subnet(own, prefix_len) == subnet(address, prefix_len))
-            .then_some((without_label, prefix_len))
+            .then_some((own != address, (without_label, prefix_len)))
     });
-    matching.max_by_key(|(_, prefix_len)| *prefix_len)
+    // The primary already has the address, as a subnet of one host.
+    matching
+        .max_by_key(|(is_other, (_, prefix_len))| (*is_other, *prefix_len))
+        .map(|(_, found)| found)
 }
 
 pub fn is_present(ip: &VirtualIp) -> bool {
