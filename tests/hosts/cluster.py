@@ -40,6 +40,7 @@ def application(server: Server, scratch_dir: Path) -> str:
 def create_cluster(reader: Reader, scratch_dir: Path, options: str = "", package: Path | None = None) -> str:
     for server in list(reader.servers.values()):
         install(reader, server, package=package)
+        wait_until("Debian's instance has stopped", lambda: server.run("pgrep -x postgres").status == 1)
         reader.run(server.name, f"{INIT} {options}" if server.name == "pg1" else "sudo pgherd init --join")
         server.check("systemctl enable --now pgherd")
     wait_ok(reader.servers["pg1"])
