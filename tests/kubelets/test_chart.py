@@ -80,7 +80,7 @@ class TestRoutine:
         assert release.scalar("SHOW work_mem") == "4MB"
         release.wait_ok()
 
-        release.sh("helm uninstall demo --wait --cascade foreground")
+        release.sh("helm uninstall demo; kubectl delete pod -l cluster-name=demo")
         release.sh(f"helm install demo config/helm --set image={IMAGE}:1,parameters.work_mem=32MB --wait")
         release.wait_ok()
         assert release.scalar("SELECT current_setting('max_connections') || current_setting('work_mem')") == "10032MB"
@@ -142,7 +142,7 @@ class TestDisasterRecovery:
             wait_until("the WAL is archived", lambda: release.sh(f"{psql} 'SELECT last_archived_wal FROM pg_stat_archiver'") >= segment, interval=1)
             with pytest.raises(AssertionError, match="helm uninstall first"):
                 release.upgrade("fromBackup.repository=s3://backups/demo")
-            release.sh("helm uninstall demo --wait --cascade foreground; kubectl delete pvc --all")
+            release.sh("helm uninstall demo; kubectl delete pvc --all")
 
             release.sh(f"helm install demo config/helm --set image={IMAGE}:1")
             wait_until("the cause is reported", lambda: "pgherd remove" in release.sh("kubectl exec demo-0 -- pgherd status || true"), interval=2)
