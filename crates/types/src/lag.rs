@@ -21,6 +21,9 @@ pub struct Lag {
 }
 
 impl Lag {
+    /// One WAL segment. Lag below this is normal under load, whatever `maximum_lag_on_failover` is.
+    pub const NORMAL_BYTES_MAX: u64 = 16 << 20;
+
     /// The lag in milliseconds at this time.
     pub fn ms_at(&self, now: WallTime) -> u64 {
         let stalled_ms = self.stalled_at.map_or(0, |at| now.0.saturating_sub(at.0));

@@ -14,9 +14,6 @@ use pgherd_messages::operation_progress::describe;
 use pgherd_types::{SyncMode, err};
 use std::cmp::Reverse;
 
-/// One WAL segment. Lag below this is normal under load, whatever `maximum_lag_on_failover` is.
-const LAG_WARNING_MIN_BYTES: u64 = 16 << 20;
-
 /// The most severe first.
 pub fn problems(
     observed: &Observed,
@@ -160,7 +157,7 @@ fn replication(observed: &Observed, member: &ObservedMember) -> Option<Problem> 
     }
     let limit = observed.status.settings.maximum_lag_on_failover;
     let lag = member.lag_bytes()?;
-    (lag > limit.max(LAG_WARNING_MIN_BYTES)).then(|| {
+    (lag > limit.max(pgherd_types::Lag::NORMAL_BYTES_MAX)).then(|| {
         let text = format!("the replica {name} lags by {}", size(lag));
         Problem::new("lagging", Warning, text)
     })

@@ -1,7 +1,7 @@
 //! Checks that the cluster can do without a member, or can accept another one.
 
 use pgherd_types::{
-    Cluster, Machines, Member, MemberAction, MemberChange, MemberName, Result, Settings, bail,
+    Cluster, Lag, Machines, Member, MemberAction, MemberChange, MemberName, Result, Settings, bail,
 };
 
 /// Keeps the key far below the size limit of every DCS.
@@ -132,13 +132,17 @@ fn cost_to_commits(
     machines: &Machines,
 ) -> Option<&'static str> {
     let key = cluster.sync.active_in(settings.sync_mode())?;
+    let lags = cluster.measured_lags();
     let can_confirm = |it: &Member| {
         it.doc.is_streaming()
+            && lags
+                .get(&it.name)
+                .is_none_or(|lag| lag.receive.bytes <= Lag::NORMAL_BYTES_MAX)
             && it.doc.tags.sync_rank() > 0
             && !machines.unreachable.contains(&it.name)
     };
     (key.standbys.contains(&name.into()) && !cluster.other_members(name).any(can_confirm))
-        .then_some("commits have no synchronous standby")
+        .then_some("commits have no synchronous standby that keeps up")
 }
 
 /// A drained voter may be stopped at any time, so the quorum must not depend on it.

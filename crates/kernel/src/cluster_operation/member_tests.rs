@@ -145,3 +145,27 @@ fn without_a_leader_a_member_undrains_itself() {
         );
     }
 }
+
+#[test]
+fn a_drain_that_would_block_commits_is_refused_or_can_be_cancelled() {
+    let mut case = healthy()
+        .with_sync_standbys(SyncMode::Quorum, 1, &["b", "c"])
+        .with_member("a", |it| {
+            it.standbys.entry("c".into()).or_default().receive.bytes = 20 << 20
+        });
+    let mut settings = Settings::default();
+    settings.sync.mode = SyncMode::Quorum;
+    let drain = |member: &str, allow_degraded| {
+        let request = OperationRequest::Member {
+            member: member.into(),
+            action: MemberAction::Drain,
+            allow_degraded,
+            machines: Machines::default(),
+        };
+        plan(&case.cluster, &settings, &request, WallTime(1))
+    };
+    assert!(drain("c", false).is_ok() && drain("b", false).is_err());
+    case.cluster.operation = Some(drain("b", true).unwrap());
+    let undrains = |name| request(&case, MemberAction::Undrain, name, "", false).is_ok();
+    assert!(undrains("b") && !undrains("c"));
+}

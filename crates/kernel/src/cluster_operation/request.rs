@@ -85,11 +85,22 @@ pub fn plan(
             if let Some(same) = active.filter(|it| it.member_change() == Some(&change)) {
                 return Ok(same.clone());
             }
-            // This request replaces a member change that has lost its leader.
-            if !member_change::needs_no_leader(cluster, &change) {
-                leader_for_new(cluster)?;
-            } else if active.is_none_or(|it| it.member_change().is_none()) {
+            // An undrain cancels a change of the same member, and any that has lost its leader.
+            let needs_no_leader = member_change::needs_no_leader(cluster, &change);
+            let cancels = |it: &MemberChange| {
+                needs_no_leader
+                    || (it.member == *member
+                        && it.action.drains()
+                        && *action == MemberAction::Undrain)
+            };
+            if !active
+                .and_then(|it| it.member_change())
+                .is_some_and(cancels)
+            {
                 require_idle(cluster)?;
+            }
+            if cluster.leader_member().is_none() && !needs_no_leader {
+                bail!("the cluster has no leader");
             }
             member_request::check(cluster, settings, &change, machines, *allow_degraded)?;
             Plan::Member(change)

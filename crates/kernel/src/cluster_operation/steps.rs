@@ -130,7 +130,7 @@ impl Steps for MemberChange {
     fn end(&self, _: &Cluster, _: Ending) -> Result<(Plan, bool)> {
         bail!(
             "a member change cannot be aborted",
-            hint = "wait for it, and run pgherd member undrain"
+            hint = "run pgherd member undrain"
         )
     }
 }
