@@ -30,6 +30,7 @@ def test_a_member_is_drained_and_removed(cluster: BusyCluster) -> None:
     old.terminate()
     wait_until("its key has expired", lambda: not cluster.key(f"members/{old.name}"))
     assert cluster.problems(primary) == set()
+    wait_until("it is shown as drained", lambda: f"{old.name} (drained)" in cluster.cli("status", node=primary).stdout, interval=1)
     old.start()
     wait_until("it streams", lambda: old.rest.get("/patroni").json().get("replication_state") == "streaming")
     assert not old.rest.healthy("/replica") and old.rest.metric("pgherd_drained")

@@ -74,7 +74,7 @@ async function watchMemberChange(doing, {id}) {
   }
   showOutcome(doing + ": the result is not known; see the events below", true);
 }
-const membersDrained = (wanted) => summary.members.filter((member) => !!member.tags?.drained === wanted).map((member) => member.name);
+const membersDrained = (wanted) => summary.members.filter((member) => isDrained(member) === wanted).map((member) => member.name);
 function openMemberChange(verb, candidates, text) {
   open({title: capitalized(verb) + " a member?", text, confirm: capitalized(verb), label: "Member", candidates,
     method: "POST", path: "/member-change", body: () => ({action: verb, member: $("candidate").value}), watch: watchMemberChange});

@@ -43,6 +43,7 @@ function replaceIfChanged(list, cards) {
 }
 const seconds = (ms) => (ms / 1000).toFixed(1) + " s";
 const isLeader = (member) => member.role === "leader" || member.role === "standby_leader";
+const isDrained = (member) => !!member.tags?.drained || member.state === "drained";
 const ownFields = (member) => member.pgherd || {};
 const levelClass = (level) => ({ok: "good", warning: "warn", critical: "bad"})[level];
 function localTime(time) {

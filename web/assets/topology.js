@@ -33,7 +33,7 @@ function memberCard(member) {
     if (value === undefined || value === null || value === "") return;
     list.append(element("dt", name), element("dd", value, cls));
   };
-  line("state", member.state || "unknown", !isReachable ? "bad" : hasLostUpstream ? "dim" : levelClass(member.level));
+  line("state", member.state || "unknown", !isReachable && !isDrained(member) ? "bad" : hasLostUpstream ? "dim" : levelClass(member.level));
   line("site", member.site);
   line("left at", member.departed_at && new Date(member.departed_at).toLocaleTimeString());
   if (isReachable) line("upstream", member.upstream && member.upstream + (hasLostUpstream ? " (unreachable)" : ""), hasLostUpstream ? "bad" : "");

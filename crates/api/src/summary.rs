@@ -222,13 +222,14 @@ pub struct PresentMember {
     pub virtual_ips: Vec<std::net::IpAddr>,
 }
 
-/// A member that has recently left the cluster.
+/// A member that has recently left the cluster, or is drained and down.
 #[derive(Clone, PartialEq, Debug, Serialize, ToSchema)]
 pub struct DepartedMember {
     pub name: String,
     pub state: String,
     pub level: Level,
     pub reachable: bool,
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub departed_at: String,
 }
 

@@ -97,6 +97,20 @@ pub fn summary(inputs: &Inputs) -> Summary {
             departed_at: at.clone(),
         })
     });
+    let drained = cluster
+        .records
+        .in_state(pgherd_types::RecordedState::Drained);
+    let drained = drained
+        .filter(|name| !cluster.members.contains_key(*name))
+        .map(|name| {
+            SummaryMember::Departed(DepartedMember {
+                name: name.to_string(),
+                state: "drained".to_owned(),
+                level: Level::Ok,
+                reachable: false,
+                departed_at: String::new(),
+            })
+        });
     Summary {
         name: status.name.to_string(),
         scope: status.scope.clone(),
@@ -109,7 +123,11 @@ pub fn summary(inputs: &Inputs) -> Summary {
         store,
         sites: sites(&observed, inputs.site_election),
         backups: backup::verdict(cluster, &conditions),
-        members: present.chain(departed).map(Into::into).collect(),
+        members: present
+            .chain(departed)
+            .chain(drained)
+            .map(Into::into)
+            .collect(),
         problems,
         advice: conditions::advice(&observed, &conditions),
         pause: status.settings.pause,
