@@ -22,6 +22,7 @@ function open(next) {
   }
   $("force-row").hidden = !next.force;
   $("force").checked = false;
+  setText("force-label", next.force || "");
   $("confirm").textContent = next.confirm;
   $("password").value = "";
   $("ask").showModal();
@@ -77,7 +78,8 @@ async function watchMemberChange(doing, {id}) {
 const membersDrained = (wanted) => summary.members.filter((member) => isDrained(member) === wanted).map((member) => member.name);
 function openMemberChange(verb, candidates, text) {
   open({title: capitalized(verb) + " a member?", text, confirm: capitalized(verb), label: "Member", candidates,
-    method: "POST", path: "/member-change", body: () => ({action: verb, member: $("candidate").value}), watch: watchMemberChange});
+    force: verb === "drain" && "accept a degraded cluster (--allow-degraded)", method: "POST", path: "/member-change",
+    body: () => ({action: verb, member: $("candidate").value, allow_degraded: $("force").checked}), watch: watchMemberChange});
 }
 function switchoverCandidates() {
   return summary.members.filter((member) => !isLeader(member) && member.reachable !== false).map((member) => member.name);
@@ -91,7 +93,7 @@ $("switchover").addEventListener("click", () => {
 $("restart").addEventListener("click", () => open({title: "Restart PostgreSQL on " + summary.name + "?",
   text: "All clients will be disconnected.", confirm: "Restart", method: "POST", path: "/restart", body: () => ({})}));
 $("reinit").addEventListener("click", () => open({title: "Reinitialize " + summary.name + "?",
-  text: "The data directory will be replaced with a new clone from the cluster.", confirm: "Reinitialize", force: true,
+  text: "The data directory will be replaced with a new clone from the cluster.", confirm: "Reinitialize", force: "cancel any running operation",
   method: "POST", path: "/reinitialize", body: () => ({force: $("force").checked})}));
 $("drain").addEventListener("click", () => openMemberChange("drain", membersDrained(false),
   "The member keeps replicating, but gets no new clients and cannot be promoted. A leader switches over first, "
