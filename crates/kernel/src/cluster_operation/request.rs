@@ -4,9 +4,9 @@ use super::upgrade_state::lineage;
 use super::{member_change, member_request, restore_request, rotation, steps, upgrade_keep};
 use alloc::vec::Vec;
 use pgherd_types::{
-    Cluster, ClusterOperation, Keep, Member, MemberChange, OperationRequest, Plan, RestartPhase,
-    RestartStep, Result, RollingRestart, ServerPhase, Settings, Upgrade, UpgradePhase, WallTime,
-    bail, err,
+    Cluster, ClusterOperation, Keep, Member, MemberAction, MemberChange, OperationRequest, Plan,
+    RestartPhase, RestartStep, Result, RollingRestart, ServerPhase, Settings, Upgrade,
+    UpgradePhase, WallTime, bail, err,
 };
 
 /// A standby cannot run with a lower value than its primary.
