@@ -55,8 +55,9 @@ pub fn vetoed(it: &Facts) -> Option<Verdict> {
     (now < until).then(|| Verdict::hold_until(Reason::PromotionRefusedLately, until))
 }
 
-/// In failsafe mode, no leader has registered the member. A manual failover requires proof, or the
-/// operator's statement, that the former primary is down.
+/// In failsafe mode, no leader has registered the member.
+///
+/// A manual failover requires proof, or the operator's statement, that the former primary is down.
 ///
 /// The others may have acknowledged a primary that this member does not know about.
 pub fn unregistered(it: &Facts) -> Option<Verdict> {

@@ -422,7 +422,8 @@ impl Reason {
             ),
             Self::NotAllowedToPromote => err!(
                 "following a different leader because I am not allowed to promote",
-                hint = "see the tags nofailover and failover_priority"
+                hint =
+                    "see the tags nofailover and failover_priority, or run pgherd member undrain"
             ),
             Self::StandbyLeaderWithLock { me } => {
                 err!("no action. I am ({me}), the standby leader with the lock")
@@ -519,7 +520,7 @@ impl Reason {
             } => err!(
                 "not healthy enough for leader race: I am not in the sync key",
                 hint = "start a member that is listed there ({}), or accept the data loss with \
-                        pgherd failover --candidate",
+                        {failover}",
                 list(members)
             ),
             Self::NotSynchronous {
@@ -544,8 +545,11 @@ impl Reason {
                 needed,
                 missing,
             } => err!(
-                "not healthy enough for leader race: quorum not reached (votes: {votes}, required: \
-                 {needed}, unreachable: {})",
+                "not healthy enough for leader race: quorum not reached (votes: {}, required: {}, \
+                 unreachable: {})",
+                // Both count the votes beyond the first, as the `sync` key does.
+                votes + 1,
+                needed + 1,
                 list(missing),
                 hint = "start more of the members that are listed in the sync key"
             ),
