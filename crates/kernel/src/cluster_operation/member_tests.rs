@@ -151,7 +151,8 @@ fn a_drain_that_would_block_commits_is_refused_or_can_be_cancelled() {
     let mut case = healthy()
         .with_sync_standbys(SyncMode::Quorum, 1, &["b", "c"])
         .with_member("a", |it| {
-            it.standbys.entry("c".into()).or_default().receive.bytes = 20 << 20
+            it.replication_state = None;
+            it.standbys.entry("c".into()).or_default().receive.bytes = 20 << 20;
         });
     let mut settings = Settings::default();
     settings.sync.mode = SyncMode::Quorum;
