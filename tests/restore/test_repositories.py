@@ -97,6 +97,15 @@ def test_a_copy_refuses_a_stanza_that_exists(cluster: BackupCluster, pgherd: Pro
     assert not list(cluster.repository.glob("archive/**/*.history"))
 
 
+def test_an_empty_database_does_not_replace_one_that_has_backups(single: BackupCluster, pgherd: Product) -> None:
+    empty = BackupCluster(make_directory(single.home / "empty"), pgherd, size=1)
+    (node,), empty.backup = empty.nodes, single.backup
+    with empty:
+        empty.start()
+        wait_until("the bootstrap is refused", lambda: "already has the stanza" in node.log())
+        assert not (node.data_dir / "PG_VERSION").exists()
+
+
 def test_a_stanza_that_is_younger_than_the_timeline(cluster: BackupCluster) -> None:
     cluster.switch_over()
     for directory in list(cluster.repository.iterdir()):

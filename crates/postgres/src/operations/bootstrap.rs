@@ -119,6 +119,11 @@ async fn with_roles(
 }
 
 fn by_initdb(server: &Postgres, staging: &Path, control: &OperationControl) -> Outcome<FirstLogin> {
+    // An empty database must not replace a lost one. An unreadable repository proves no loss.
+    let work = server.options.backup_dir();
+    if let Ok(Some(refusal)) = from_repository::stanza_conflict(&server.options, work, control) {
+        return Err(refusal);
+    }
     let mut credentials = server.current().superuser.clone();
     if credentials.password.is_none() {
         credentials.password = Some(one_time_password()?);

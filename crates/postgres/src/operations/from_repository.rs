@@ -385,19 +385,28 @@ pub fn require_unused_repository(
     work: PathBuf,
     control: &OperationControl,
 ) -> Outcome<()> {
+    stanza_conflict(options, work, control)?.map_or(Ok(()), Err)
+}
+
+/// The refusal of a new cluster, if its stanza exists. Fails if the repository cannot be read.
+pub(crate) fn stanza_conflict(
+    options: &PostgresOptions,
+    work: PathBuf,
+    control: &OperationControl,
+) -> Outcome<Option<OperationError>> {
     let Some(own) = &options.backup else {
-        return Ok(());
+        return Ok(None);
     };
-    match Repository::open(own, options, work, control)?.catalog()? {
-        Some(_) => bail!(
-            "the repository {} already has the stanza {}, which may have newer data than the backup to restore",
+    let catalog = Repository::open(own, options, work, control)?.catalog()?;
+    Ok(catalog.map(|_| {
+        OperationError::failed(err!(
+            "cannot create a cluster: the repository {} already has the stanza {}",
             own.location,
             own.stanza,
-            hint = "if it has the lost cluster's latest backups, restore from it instead; in either \
-                    case, give the new cluster an unused repository"
-        ),
-        None => Ok(()),
-    }
+            hint = "if it has a lost cluster's latest backups, restore from it; in either case, \
+                    give the new cluster an unused repository"
+        ))
+    }))
 }
 
 /// Removes everything with which the restored configuration refers to the archive or to the
