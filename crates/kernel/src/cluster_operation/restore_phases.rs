@@ -211,7 +211,7 @@ fn unsuitable(view: &View) -> Option<Error> {
         Some(err!(
             "a restore in place needs transactions, which {} lacks",
             view.me.store,
-            hint = "use --into, or pgherd init --from-backup"
+            hint = "use --into, or create a new cluster with bootstrap.from_backup (fromBackup in the Helm chart)"
         ))
     } else if view.settings.pause {
         Some(err!("maintenance mode was turned on"))

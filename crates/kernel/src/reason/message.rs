@@ -711,7 +711,8 @@ impl Reason {
                  directories of all running members are empty",
                 hint = "start a member that has the data; if all volumes are lost, run pgherd \
                         remove with the cluster's name, after which the members create an empty \
-                        database, unless their configuration has bootstrap.from_backup"
+                        database, unless their configuration has bootstrap.from_backup; with Helm, \
+                        install a new release with fromBackup instead"
             ),
             Self::WaitingForLeaderToBootstrap => err!(
                 "waiting for leader to bootstrap",

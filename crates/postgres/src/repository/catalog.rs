@@ -227,7 +227,7 @@ impl Repository<'_> {
         match self.catalog()? {
             None => bail!(
                 "the repository {location} has no stanza {stanza}",
-                hint = "check its location, that it is mounted, and the name of the cluster"
+                hint = "check its location and that it is mounted; set stanza if the backups were taken under another cluster name"
             ),
             Some(found) if system_id.is_some_and(|it| it != found.system_id) => bail!(
                 "the stanza {stanza} in the repository {location} belongs to another cluster (system identifier {})",
