@@ -21,6 +21,8 @@ export RUST_TEST_THREADS ?= $(shell expr 4 \* $$(nproc))
 TARGET = $${CARGO_TARGET_DIR:-target}
 # PROGRAM packages an existing binary instead of building one.
 packaged = "$(or $(PROGRAM),$(TARGET)/dist/pgherd)"
+# The system suites test the debug or the release build, or with PACKAGED=1 the binary of the packages.
+tested = $(TARGET)/$(if $(PACKAGED),dist,$(1))/pgherd
 test_env = TMPDIR=$$(sh scripts/test-dir) CARGO="$(CARGO)"
 # SEEDS if the user set it, otherwise the argument.
 seeds_or = $(if $(filter command environment,$(origin SEEDS)),$(SEEDS),$(1))
@@ -100,8 +102,8 @@ image: dist
 .PHONY: $(addprefix prepare-,$(SUITES))
 
 $(addprefix test-,$(SUITES)): test-%: prepare-%
-$(addprefix prepare-,alerts backups busy chaos disks drivers hosts kubelets managed manual net): debug
-$(addprefix prepare-,api compat restore soak stores ui upgrade watchdog): build
+$(addprefix prepare-,alerts backups busy chaos disks drivers hosts kubelets managed manual net): $(if $(PACKAGED),dist,debug)
+$(addprefix prepare-,api compat restore soak stores ui upgrade watchdog): $(if $(PACKAGED),dist,build)
 prepare-image prepare-packages: dist
 prepare-long prepare-slow prepare-versions prepare-walk: deps
 	$(CARGO) test --workspace --no-run
@@ -158,16 +160,16 @@ test-install:
 	CARGO="$(CARGO)" sh tests/packages/cargo-install
 
 test-alerts test-backups test-busy test-disks test-drivers test-hosts test-kubelets test-managed test-manual: test-%:
-	$(test_env) sh scripts/test-system $* --program $(TARGET)/debug/pgherd
+	$(test_env) sh scripts/test-system $* --program $(call tested,debug)
 
 test-net: test-%:
-	sh scripts/test-system $* --program $(TARGET)/debug/pgherd
+	sh scripts/test-system $* --program $(call tested,debug)
 
 test-soak:
-	$(test_env) sh scripts/test-system soak --program $(TARGET)/release/pgherd $(if $(MINUTES),--minutes $(MINUTES))
+	$(test_env) sh scripts/test-system soak --program $(call tested,release) $(if $(MINUTES),--minutes $(MINUTES))
 
 test-chaos:
-	$(test_env) sh scripts/test-system chaos --program $(TARGET)/debug/pgherd \
+	$(test_env) sh scripts/test-system chaos --program $(call tested,debug) \
 		$(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) \
 		$(if $(INIT),--init $(INIT)) $(if $(DATABASES),--databases $(DATABASES)) \
 		$(if $(MODE),--mode $(MODE)) $(if $(STORE),--store $(STORE)) $(if $(LOAD),--load $(LOAD))
@@ -185,10 +187,10 @@ test-smoke: test-contract
 	$(test_env) sh scripts/test-system smoke --program $(TARGET)/debug/pgherd
 
 test-stores: $(if $(PART),,test-contract)
-	$(test_env) sh scripts/test-system stores --program $(TARGET)/release/pgherd
+	$(test_env) sh scripts/test-system stores --program $(call tested,release)
 
 test-api test-compat test-restore test-ui test-upgrade test-watchdog: test-%:
-	sh scripts/test-system $* --program $(TARGET)/release/pgherd
+	sh scripts/test-system $* --program $(call tested,release)
 
 # Benchmarks: `make bench NAME=x` is `make bench-x`. They measure the packaged binary.
 .PHONY: $(addprefix bench-,$(BENCHMARKS))
