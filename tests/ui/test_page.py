@@ -61,6 +61,18 @@ def test_draining(cluster, page):
         page.wait("the health check changes", lambda: other.rest.healthy("/replica") == serves)
 
 
+def test_undraining_a_member_that_is_down(cluster, page):
+    leader = cluster.wait_healthy()
+    (other,) = cluster.others(leader, page.node)
+    assert page.submit("drain", cluster.credentials, other.name), page.text("#outcome")
+    other.terminate()
+    page.wait("the member has left", lambda: not cluster.key(f"members/{other.name}"))
+    assert page.submit("undrain", cluster.credentials, other.name), page.text("#outcome")
+    other.start()
+    page.wait("the member serves again", lambda: other.rest.healthy("/replica"))
+    page.wait_streaming(leader)
+
+
 def test_maintenance_mode(cluster, page):
     for paused in (True, False):
         assert page.submit("pause", cluster.credentials), page.text("#outcome")
@@ -191,7 +203,7 @@ def test_status_comes_first_on_a_phone(page):
         (answers_end,) = page.values("#answers", "e.getBoundingClientRect().bottom + scrollY")
         assert answers_end <= 740
         assert min(page.values("#lines svg", "e.getBoundingClientRect().width")) > 150
-        assert answers_end < min(page.values("main button", "e.getBoundingClientRect().top + scrollY"))
+        assert answers_end < min(page.values("main button:not([hidden])", "e.getBoundingClientRect().top + scrollY"))
 
 
 def test_every_control_has_an_accessible_name(page):
