@@ -124,7 +124,8 @@ def test_a_lost_site_returns_without_becoming_writable(sites: tuple[MainSite, No
     assert main.wait_store_healthy()["id"] == store_id
     assert (main.nodes[0].home / "store-disk/pgherd-etcd").is_dir()
     # A standby leader records the timeline of its source. No higher one may be reserved.
-    wait_until("the recovery site's timeline is recorded", lambda: main.key("timeline") == "2")
+    timeline = int(far.scalar("SELECT pg_walfile_name(pg_current_wal_lsn())")[:8], 16)
+    wait_until("the recovery site's timeline is recorded", lambda: main.key("timeline") == str(timeline))
     for node in main.nodes:
         log = server_log(node)
         assert log.startswith(logs[node])
