@@ -61,7 +61,7 @@ function renderOperation(operation) {
 }
 function renderButtons(isConnected) {
   const leader = summary && summary.members.find(isLeader);
-  $("restart").disabled = $("pause").disabled = $("undrain").disabled = !isConnected;
+  for (const id of ["restart", "pause", "undrain", "show-config"]) $(id).disabled = !isConnected;
   $("reinit").disabled = !isConnected || (!!leader && leader.name === summary.name);
   $("drain").disabled = !isConnected || !leader;
   show("undrain", !!summary && membersDrained(true).length > 0);
