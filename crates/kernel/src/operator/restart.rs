@@ -344,6 +344,26 @@ mod tests {
     }
 
     #[test]
+    fn a_restart_waits_for_a_change_of_the_recovery_parameters() {
+        let upstream = replica().cluster.members[&"b".into()].upstream();
+        let follows = || {
+            replica().with_view(|v| {
+                let upstream = upstream.clone();
+                v.operation = Some(RunningOperation {
+                    id: OperationId(1),
+                    operation: Operation::Follow { upstream },
+                    since: Instant::default(),
+                    cancelled: false,
+                });
+            })
+        };
+        let restart = NodeRequest::Restart(RestartRequest::default());
+        let (view, now) = follows().build();
+        assert_eq!(validation::validate(&view, &restart, now.mono), Ok(()));
+        check(requested(follows(), restart), "Hold", "OperationInProgress");
+    }
+
+    #[test]
     fn a_new_primary_accepts_requests_as_soon_as_it_accepts_writes() {
         let promotes = |case: Case| {
             let running = RunningOperation {

@@ -90,8 +90,7 @@ pub fn refuses_restart(view: &View) -> Option<&Error> {
 /// Checks that no operation or other request is in progress.
 pub fn not_busy(view: &View) -> Result<(), NodeRequestResult> {
     match (&view.operation, view.operator.pending()) {
-        // The rest of the promotion is brief, so the request waits for it.
-        (Some(running), None) if has_promoted(view, running) => Ok(()),
+        (Some(running), None) if ends_soon(view, running) => Ok(()),
         (Some(running), _) => Err(NodeRequestResult::Busy(
             running.operation.description().to_owned(),
         )),
@@ -103,6 +102,13 @@ pub fn not_busy(view: &View) -> Result<(), NodeRequestResult> {
         }
         (None, None) => Ok(()),
     }
+}
+
+/// A request waits for a brief operation that the previous command may have caused. For example,
+/// a reload can change a standby's recovery parameters.
+fn ends_soon(view: &View, running: &RunningOperation) -> bool {
+    matches!(running.operation, Operation::Follow { upstream: Some(_) })
+        || has_promoted(view, running)
 }
 
 /// Whether the operation is a promotion that has already made PostgreSQL writable.
