@@ -226,6 +226,7 @@ pub struct PresentMember {
 #[derive(Clone, PartialEq, Debug, Serialize, ToSchema)]
 pub struct DepartedMember {
     pub name: String,
+    #[schema(pattern = "^(departed|drained)$")]
     pub state: String,
     pub level: Level,
     pub reachable: bool,
