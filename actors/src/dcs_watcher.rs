@@ -148,6 +148,7 @@ impl DcsWatcher {
             name,
             api_url,
             predecessor,
+            former_api_url: me.former_api_url.clone(),
             exit_notice: exit_notice.clone(),
         });
         self.survey = Some(Listeners {

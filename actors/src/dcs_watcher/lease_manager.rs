@@ -48,6 +48,8 @@ pub(super) struct OwnMember {
     pub api_url: String,
     /// The lease of a previous agent with this name that has exited.
     pub predecessor: Option<LeaseId>,
+    /// The address of that agent, which is known even if the DCS was unreachable at startup.
+    pub former_api_url: Option<String>,
     pub exit_notice: ExitNotice,
 }
 
@@ -456,7 +458,9 @@ impl LeaseManager {
             .api_url
             .as_ref()
             .filter(|api_url| **api_url != own_member.api_url)?;
+        let is_left_over = !self.named.get() && own_member.former_api_url.as_ref() == Some(api_url);
         let is_alive = member.lease.is_some()
+            && !is_left_over
             && ![self.lease_id(), own_member.predecessor].contains(&member.lease);
         is_alive.then(|| {
             format!(
