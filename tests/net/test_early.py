@@ -115,6 +115,7 @@ def test_agent_of_a_deposed_primary_is_restarted(cluster: NetworkCluster, writer
         primary.kill_agent()
         primary.start()
         with entered(cluster.network.namespace(primary.name)):
+            wait_until("the new agent responds", lambda: not primary.rest.get("/patroni").is_from_stand_in)
             wait_until("the new agent observes the primary", lambda: primary.rest.get("/patroni").json()["state"] == "running")
         wait_for_failed_health_check(cluster, primary)
         wait_until("PostgreSQL is suspended before the lease expires", primary.is_postgres_suspended)
