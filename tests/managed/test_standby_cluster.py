@@ -1,6 +1,8 @@
 """A lost site returns as a standby cluster, as docs/operate/standby-clusters.md describes."""
 
 import json
+import os
+import signal
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -95,7 +97,9 @@ def test_a_lost_site_returns_without_becoming_writable(sites: tuple[MainSite, No
         for machine in main.machines:
             machine.kill()
         # The kernels of the lost machines would otherwise deliver that commit later.
-        far.query("SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_wal_receiver", host=str(far.home))
+        for (receiver,) in far.query("SELECT pid FROM pg_stat_wal_receiver", host=str(far.home)):
+            os.kill(receiver, signal.SIGTERM)
+            wait_until("the WAL receiver exits", lambda: not Path(f"/proc/{receiver}").exists())
     run(far, "promote-cluster", "--force")
     far.query("INSERT INTO written VALUES ('promoted')")
     logs = {node: server_log(node) for node in main.nodes}
