@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use ipnet::IpNet;
 use pgherd_agent::wire;
 use pgherd_api_client::{Request, printable};
+use pgherd_dcs::Dcs;
 use pgherd_dynamic_config::history::History;
 use pgherd_dynamic_config::{DynamicConfig, network, new_errors, new_warnings, null_slot_warnings};
 use pgherd_node_config::encoding::read_text;
@@ -128,16 +129,8 @@ pub async fn edit_config(session: &Session<'_>, arguments: &EditConfigArguments)
         return Ok(Verdict::Done);
     }
     config_history::record(session, &scope, None).await;
-    let write = DcsWrite::ReplaceConfig {
-        text: new.to_string(),
-        seen: Some(stored.mod_revision),
-    };
-    match session
-        .dcs(&scope)
-        .await?
-        .write(None, write, deadline())
-        .await
-    {
+    let dcs = session.dcs(&scope).await?;
+    match replace(dcs.as_ref(), &stored.text, new.to_string()).await {
         Ok(()) => session.console.print("Configuration changed")?,
         Err(DcsError::Conflict) => {
             bail!("Config modification aborted due to concurrent changes");
@@ -146,6 +139,16 @@ pub async fn edit_config(session: &Session<'_>, arguments: &EditConfigArguments)
     }
     config_history::record(session, &scope, Some(&new.to_string())).await;
     Ok(Verdict::Done)
+}
+
+/// Writes the configuration if it is still `old`. The key is read again, because on Kubernetes the
+/// revision of a value that Patroni has written is valid only for the client that has read it.
+async fn replace(dcs: &dyn Dcs, old: &str, text: String) -> Result<(), DcsError> {
+    let key = dcs.read(deadline()).await?.cluster.config;
+    let key = key.filter(|it| it.text == old).ok_or(DcsError::Conflict)?;
+    let seen = Some(key.mod_revision);
+    dcs.write(None, DcsWrite::ReplaceConfig { text, seen }, deadline())
+        .await
 }
 
 /// Rejects the errors that the change introduces, and returns the warnings that it introduces.
