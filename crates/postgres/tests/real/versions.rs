@@ -6,8 +6,11 @@ use crate::servers::{PATIENCE, free, in_force, primary, primary_with, running, s
 use pgherd_postgres::{apply_dynamic, start_primary, stop_fast};
 use pgherd_testkit::authority::Authority;
 use pgherd_testkit::eventually::eventually;
-use pgherd_testkit::postgres::{TestDir, TestPostgres, major_version, sql};
+use pgherd_testkit::postgres::{
+    PASSWORD, TestDir, TestPostgres, major_version, server_programs, sql,
+};
 use std::fs;
+use std::process::Command;
 
 async fn apply_and_restart(it: &TestPostgres, parameters: &str) {
     let dynamic = format!(r#"{{"postgresql":{{"parameters":{{{parameters}}}}}}}"#);
@@ -135,4 +138,47 @@ async fn the_slot_of_a_running_repack_is_not_managed() {
         .unwrap();
     assert!(reader.await.unwrap().is_err());
     assert_eq!(repack.await.unwrap(), Ok(vec![]));
+}
+
+#[tokio::test]
+async fn from_19_on_pg_hosts_selects_the_certificate_by_host_name() {
+    if major_version() < 19 {
+        return;
+    }
+    let (dir, default_ca, named_ca) = (TestDir::new(), Authority::new(), Authority::new());
+    let line = |host: &str, name: &str, authority: &Authority| {
+        let files = encrypted(name, dir.path(), authority).parameters;
+        format!(
+            "{host} {} {}",
+            files["ssl_cert_file"], files["ssl_key_file"]
+        )
+    };
+    let lines = [
+        line("*", "default", &default_ca),
+        line("localhost", "named", &named_ca),
+    ];
+    let mut options = encrypted("a1", dir.path(), &default_ca);
+    options.parameters.insert("ssl_sni".into(), "on".into());
+    let it = primary_with(options).await;
+    let is_signed_by = |host: &str, authority: &Authority| {
+        let trusted = dir.path().join("ca.crt");
+        fs::write(&trusted, authority.pem()).unwrap();
+        let port = it.server.options().listen_port;
+        let output = Command::new(server_programs().join("psql"))
+            .args(["-X", "-c", "SELECT 1"])
+            .arg(format!("host={host} port={port} user=postgres"))
+            .envs([("PGPASSWORD", PASSWORD), ("PGSSLMODE", "verify-full")])
+            .env("PGSSLROOTCERT", trusted)
+            .output();
+        output.unwrap().status.success()
+    };
+    assert!(is_signed_by("localhost", &default_ca));
+
+    let dynamic = format!(r#"{{"postgresql":{{"pg_hosts":{lines:?}}}}}"#);
+    apply_dynamic(&it.server, in_force(&dynamic)).await.unwrap();
+    eventually(PATIENCE, "the named certificate is served", async || {
+        is_signed_by("localhost", &named_ca).then_some(())
+    })
+    .await;
+    assert!(is_signed_by("127.0.0.1", &default_ca));
 }
