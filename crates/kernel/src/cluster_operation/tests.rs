@@ -1,6 +1,6 @@
 use super::request::plan;
 use crate::testing::*;
-use crate::{Decision, Observation, decide};
+use crate::{Decision, Observation, Seen, View, decide};
 use pgherd_types::Result;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::*;
@@ -606,14 +606,18 @@ fn a_suspended_archive_is_prepared_after_a_revert_or_a_clone() {
 
 /// The task of a member that has restored a backup of an upgraded cluster.
 fn task_after_restore(case: Case) -> Option<OperationTask> {
-    let (mut view, now) = case.build();
+    let (view, now) = case.build();
+    task_of_restored_view(view, now.mono)
+}
+
+fn task_of_restored_view(mut view: View, now: Instant) -> Option<OperationTask> {
     view.me.upgrade = UpgradeRecord {
         id: ID,
         stage: Stage::Checked,
         archive_pending: Some(control().system_id),
         ..UpgradeRecord::default()
     };
-    super::due(&view, now.mono).tasks.pop()
+    super::due(&view, now).tasks.pop()
 }
 
 #[test]
@@ -622,6 +626,29 @@ fn a_restored_backup_prepares_its_archive_without_the_dcs_keys() {
     let finish = OperationTask::Upgrade(UpgradeTask::Finish { is_primary: false });
     assert_eq!(task_after_restore(unregistered()), Some(finish));
     assert_eq!(task_after_restore(unregistered().stopped()), None);
+}
+
+#[test]
+fn the_archive_stays_suspended_until_the_data_directory_is_known_to_be_replaced() {
+    let with_data = |data| {
+        let mut case = replica().unlocked().stopped();
+        case.postgres.data = data;
+        case.with_cluster(|c| c.initialize = None)
+    };
+    let (mut unobserved, now) = with_data(DataDirectory::Empty).build();
+    unobserved.postgres = Seen::Never;
+    assert_eq!(task_of_restored_view(unobserved, now.mono), None);
+    let unusable = DataDirectory::Unusable("permission denied".into());
+    assert_eq!(task_after_restore(with_data(unusable)), None);
+
+    let other = DataDirectory::Present(ControlData {
+        system_id: NEW,
+        ..control()
+    });
+    for replaced in [DataDirectory::Empty, other] {
+        let discard = OperationTask::Upgrade(UpgradeTask::Discard);
+        assert_eq!(task_after_restore(with_data(replaced)), Some(discard));
+    }
 }
 
 #[test]

@@ -4,7 +4,8 @@ use super::upgrade_state::is_in_force;
 use crate::View;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, Initialize, Instant, Operation, Server, Stage, SystemId, UpgradePhase, UpgradeTask,
+    Cluster, DataDirectory, Initialize, Instant, Operation, Server, Stage, SystemId, UpgradePhase,
+    UpgradeTask,
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -72,7 +73,13 @@ pub(super) fn due(view: &View, cluster: &Cluster, now: Instant) -> Option<Upgrad
 
 /// A copy of an upgraded cluster must prepare its archive even if the DCS has no system ID yet.
 fn is_restored(view: &View, cluster: &Cluster, system_id: SystemId) -> bool {
-    let is_copy = view.me.upgrade.to == 0 && view.system_id() == Some(system_id);
+    let is_replaced = view.postgres.get().is_some_and(|it| match &it.data {
+        DataDirectory::Present(control) => control.system_id != system_id,
+        DataDirectory::Empty => true,
+        DataDirectory::Unusable(_) => false,
+    });
+    // A data directory that has not been read may still be that copy.
+    let is_copy = view.me.upgrade.to == 0 && !is_replaced;
     is_copy && !matches!(cluster.initialize, Some(Initialize::Done(_)))
 }
 
