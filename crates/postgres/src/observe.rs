@@ -31,7 +31,6 @@ use crate::data_dir::contents::observe_data_directory_with;
 use crate::data_dir::outside::PathSaver;
 use crate::data_dir::{timeline_files, wal_end};
 use crate::observe::activity::Activity;
-use crate::observe::local_commits::LevelAfterCrash;
 use crate::observe::monitoring_row::{objects, pid, running, writes};
 use crate::observe::receiver::KnownReceiver;
 use crate::observe::replay_stall::ReplayStall;
@@ -98,7 +97,6 @@ pub struct Observer {
     replayed_timeline: ReplayedTimeline,
     streamed_timeline: StreamedTimeline,
     wal_padding: KnownPadding,
-    level_after_crash: LevelAfterCrash,
     standby_wal_end: StandbyWalEnd,
     wal_end_search: WalEndSearch,
     settings_saver: SettingsSaver,
@@ -123,7 +121,6 @@ impl Observer {
             replayed_timeline: ReplayedTimeline::default(),
             streamed_timeline: StreamedTimeline::default(),
             wal_padding: KnownPadding::default(),
-            level_after_crash: LevelAfterCrash::default(),
             standby_wal_end: StandbyWalEnd::default(),
             wal_end_search: WalEndSearch::default(),
             settings_saver: SettingsSaver::default(),
@@ -177,8 +174,7 @@ impl Observer {
             None
         };
         let wal_padding = self.wal_padding.find(server, &data, &state).await;
-        let crashed_with_local_commits =
-            self.level_after_crash.is_local(server, &data, &state).await;
+        let crashed_with_local_commits = local_commits::after_crash(server, &data, &state).await;
         let active_at = self
             .activity
             .observe(server, postmaster, &data, &state)

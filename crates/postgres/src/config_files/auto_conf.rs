@@ -7,7 +7,7 @@ use crate::server::{Postgres, files};
 use std::fs;
 use std::path::Path;
 
-const FILE: &str = "postgresql.auto.conf";
+pub(crate) const FILE: &str = "postgresql.auto.conf";
 const ARCHIVING: [&str; 2] = ["archive_command", "archive_library"];
 /// Turns a parameter into a custom one without effect. Unlike a comment, that survives the next
 /// `ALTER SYSTEM`.

@@ -1,7 +1,8 @@
 //! Reads parameters from the user's configuration file and the files that it includes. `postgres
-//! -C` would start a process for each parameter, and the configuration is rewritten during a
-//! failover.
+//! -C` would start a process for each parameter, which delays a failover, and the disarming of the
+//! watchdog after fencing.
 
+use crate::config_files::auto_conf;
 use crate::config_files::config_paths::ConfigPaths;
 use crate::server::Postgres;
 use crate::settings::server_config::is_recovery_parameter;
@@ -23,6 +24,18 @@ pub(crate) fn recovery_parameters(
     };
     let mut parameters = BTreeMap::new();
     read(&file, 0, &mut parameters);
+    parameters.retain(|name, _| is_recovery_parameter(name));
+    parameters
+}
+
+/// The parameters in all files that PostgreSQL reads. Empty if the main file cannot be read.
+pub(crate) fn all_parameters(server: &Postgres) -> BTreeMap<String, String> {
+    let mut parameters = BTreeMap::new();
+    read(&ConfigPaths::of(server).main(), 0, &mut parameters);
+    if !parameters.is_empty() {
+        let altered = server.options.data_dir.join(auto_conf::FILE);
+        read(&altered, 0, &mut parameters);
+    }
     parameters
 }
 
@@ -44,8 +57,7 @@ fn read(file: &Path, depth: u32, parameters: &mut BTreeMap<String, String>) {
                     read(&file, depth + 1, parameters);
                 }
             }
-            _ if is_recovery_parameter(&name) => drop(parameters.insert(name, value)),
-            _ => {}
+            _ => drop(parameters.insert(name, value)),
         }
     }
 }

@@ -1,9 +1,8 @@
 //! Finds the settings of `synchronous_commit` with which commits do not wait for standbys.
 
-use crate::config_files::config_paths::configured_value;
+use crate::config_files::users_file;
 use crate::server::Postgres;
 use crate::server::session::{STATEMENT_TIMEOUT, Session};
-use parking_lot::{Mutex, MutexGuard};
 use pgherd_process::task::spawn_blocking;
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{DataDirectory, LocalCommits, Server};
@@ -66,37 +65,22 @@ fn setting(row: &SimpleQueryRow) -> LocalCommits {
     }
 }
 
-/// `ALTER SYSTEM` may have changed the level between the last query and a crash. The files are read
-/// once per crash.
-#[derive(Debug, Default)]
-pub(crate) struct LevelAfterCrash(Mutex<Option<bool>>);
-
-impl LevelAfterCrash {
-    pub async fn is_local(
-        &self,
-        server: &Arc<Postgres>,
-        data: &DataDirectory,
-        state: &Server,
-    ) -> bool {
-        let needs_recovery = matches!(data, DataDirectory::Present(control)
-            if !control.standby_signal && !control.state.is_shut_down());
-        let is_down = matches!(state, Server::Stopped | Server::Orphaned | Server::Starting);
-        if !is_down || !needs_recovery {
-            *self.known() = None;
-            return false;
-        }
-        if let Some(is_local) = *self.known() {
-            return is_local;
-        }
-        let server = server.clone();
-        let level = spawn_blocking(move || configured_value(&server, "synchronous_commit")).await;
-        let level = level.unwrap_or_default();
-        let is_local = level.is_none_or(|level| LocalCommits::is_local(&level));
-        *self.known() = Some(is_local);
-        is_local
+/// Do the files of a crashed primary set such a level, or are they unreadable? `ALTER SYSTEM` may
+/// have changed the level between the last query and the crash.
+pub(crate) async fn after_crash(
+    server: &Arc<Postgres>,
+    data: &DataDirectory,
+    state: &Server,
+) -> bool {
+    let needs_recovery = matches!(data, DataDirectory::Present(control)
+        if !control.standby_signal && !control.state.is_shut_down());
+    let is_down = matches!(state, Server::Stopped | Server::Orphaned | Server::Starting);
+    if !is_down || !needs_recovery {
+        return false;
     }
-
-    fn known(&self) -> MutexGuard<'_, Option<bool>> {
-        self.0.lock()
-    }
+    let server = server.clone();
+    let parameters = spawn_blocking(move || users_file::all_parameters(&server)).await;
+    let parameters = parameters.unwrap_or_default();
+    let level = parameters.get("synchronous_commit");
+    parameters.is_empty() || level.is_some_and(|it| LocalCommits::is_local(it))
 }

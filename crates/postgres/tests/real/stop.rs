@@ -1,14 +1,15 @@
-//! Fast shutdown of real servers.
+//! Shutdown of real servers.
 
 use crate::servers::{PATIENCE, free, primary_with, running, standby};
-use pgherd_postgres::{only_archives, stop_fast};
+use pgherd_postgres::{only_archives, stop_fast, stop_immediately};
 use pgherd_postmaster::{Alive, PidFileStatus, alive, find_postmaster};
 use pgherd_testkit::eventually::eventually;
-use pgherd_testkit::postgres::{PASSWORD, TestDir, options, server_programs};
+use pgherd_testkit::postgres::{PASSWORD, TestDir, options, replace_program, server_programs};
 use pgherd_testkit::process::await_stopped;
 use pgherd_types::postgres::ControlState;
 use rustix::fs::{CWD, Mode, OFlags, mkfifoat};
 use rustix::process::{Pid, Signal, kill_process};
+use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
@@ -177,4 +178,39 @@ async fn a_connection_attempt_does_not_hide_the_shutdown_checkpoint() {
     })
     .await;
     std::fs::remove_file(&busy).unwrap();
+}
+
+/// The watchdog stays armed until this observation completes.
+#[tokio::test]
+async fn the_commit_level_is_read_after_an_immediate_shutdown_without_starting_postgres() {
+    let dir = TestDir::new();
+    let mut of = options("a1", dir.path());
+    let (programs, calls) = (dir.path().join("bin"), dir.path().join("calls"));
+    let real = of.bin_dir.replace(programs.clone()).unwrap();
+    let script = format!(
+        "echo \"$@\" >>{}\nexec {}/postgres \"$@\"",
+        calls.display(),
+        real.display()
+    );
+    replace_program(&programs, &real, "postgres", &script);
+    let data_dir = of.data_dir.clone();
+    let it = primary_with(of).await;
+    stop_immediately(&it.server, &free()).unwrap();
+    fs::remove_file(&calls).unwrap();
+
+    let is_local = async || it.observer.observe().await.state.crashed_with_local_commits;
+    assert!(!is_local().await);
+    assert!(!calls.exists(), "{:?}", fs::read_to_string(&calls));
+    for (file, line, wanted) in [
+        ("level.conf", "Synchronous_Commit = OFF", false),
+        ("postgresql.base.conf", "include 'level.conf'", true),
+        ("postgresql.auto.conf", "synchronous_commit = 'on'", false),
+        ("postgresql.auto.conf", "synchronous_commit = 'local'", true),
+        ("postgresql.auto.conf", "synchronous_commit = 'on'", false),
+    ] {
+        fs::write(data_dir.join(file), line).unwrap();
+        assert_eq!(is_local().await, wanted, "{file}: {line}");
+    }
+    fs::remove_file(data_dir.join("postgresql.conf")).unwrap();
+    assert!(is_local().await, "an unknown level counts as local");
 }
