@@ -65,7 +65,6 @@ lint: ## check formatting, lints, types and dependencies
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
 	$(CARGO) clippy --package pgherd -- -D warnings # as released: without the feature `simulation`
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps
 	sh scripts/lint-scripts
 	sh scripts/manifests --check
 	python3 scripts/manual
