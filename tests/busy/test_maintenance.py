@@ -25,7 +25,7 @@ def test_a_crashed_backend_does_not_leave_the_primary_down(cluster) -> None:
     wait_until("the parameter is restored", lambda: primary.scalar("SHOW restart_after_crash") == "off")
 
 
-@variants("witness", witness_pg18=pytest.mark.smoke)
+@variants("witness")
 def test_the_slot_of_a_former_primary_does_not_hold_back_vacuum(cluster) -> None:
     former = cluster.bootstrap(**SHORT_TTL, postgresql={"parameters": {"hot_standby_feedback": "on"}})
     (successor,) = cluster.others(former)

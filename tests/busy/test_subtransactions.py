@@ -3,8 +3,6 @@
 import contextlib
 from collections.abc import Iterator
 
-import pytest
-
 from harness.node import Node
 from harness.wait import UNAVAILABLE, wait_until
 
@@ -37,7 +35,7 @@ def blackout(cluster: BusyCluster, primary: Node) -> Iterator[None]:
         yield
 
 
-@variants(quorum_pg15=pytest.mark.smoke)
+@variants()
 def test_a_backend_crashes_while_commits_wait(cluster) -> None:
     primary = cluster.bootstrap()
     with batch_job(cluster, primary), cluster.replication_blocked(primary):

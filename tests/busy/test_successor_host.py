@@ -96,7 +96,7 @@ def test_an_asynchronous_standby_catches_up_from_an_unfit_one(cluster) -> None:
             assert fit.scalar("SELECT id FROM last_commit") == 1
 
 
-@variants("witness", witness_pg15=pytest.mark.smoke)
+@variants("witness")
 def test_only_differences_that_affect_applications_are_reported(cluster) -> None:
     first, second = cluster.nodes
     parameters = {"timezone": "Europe/Berlin", "shared_preload_libraries": "pg_stat_statements", "work_mem": "9MB"}

@@ -96,7 +96,6 @@ def crash_leader(cluster, ledger):
     return new
 
 
-@pytest.mark.smoke
 def test_failover_from_patroni_to_pgherd(cluster, ledger):
     first, second, ours = cluster.nodes
     cluster.make_leader(first)

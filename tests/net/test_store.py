@@ -57,7 +57,6 @@ def test_etcds_leader_moves_from_the_databases_to_the_witness(cluster, primary, 
     assert_undisturbed(cluster, writers, primary)
 
 
-@pytest.mark.smoke
 def test_the_witness_vanishes_with_etcds_leader(cluster, primary, standby, writers) -> None:
     (witness,) = cluster.witnesses
     cluster.etcd.move_leader(cluster.etcd_of(witness))

@@ -37,7 +37,6 @@ def test_a_damaged_member_is_reported_until_it_is_reinitialized(cluster: BackupC
     wait_until("the problem is cleared", lambda: not damaged.problems())
 
 
-@pytest.mark.smoke
 def test_a_damaged_page_is_reported_and_never_copied(scratch_dir: Path, pgherd: Product) -> None:
     with BackupCluster(scratch_dir, pgherd, ASYNCHRONOUS | {"backup": {"retention": 1}}, 2) as cluster:
         primary = cluster.bootstrap()
@@ -105,7 +104,6 @@ def test_retention_ignores_backups_on_abandoned_timelines(single: BackupCluster)
     assert len(node.full_backups()) == 2
 
 
-@pytest.mark.smoke
 def test_a_full_repository_can_be_freed(scratch_dir: Path, pgherd: Product) -> None:
     cluster = BackupCluster(scratch_dir, pgherd, ASYNCHRONOUS, 1)
     with MemoryDisk(cluster.repository, 200 << 20) as disk, cluster:

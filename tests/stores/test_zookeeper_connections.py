@@ -103,7 +103,6 @@ class TestStandalone:
                 proxy.rejects = False
             wait_until("the condition is cleared", lambda: REJECTED not in conditions(first))
 
-    @pytest.mark.smoke
     def test_a_server_without_resumption_is_refused_before_patroni_is_replaced(self, new_cluster, server, pgherd, patroni):
         """ClickHouse Keeper ignores the session ID in a connection request, as the proxy does here."""
         with Proxy(server) as proxy, new_cluster("keeper", products=[patroni], section=lambda node: proxy.section) as cluster:

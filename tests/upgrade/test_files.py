@@ -133,7 +133,6 @@ def test_reinit_keeps_a_volume_on_pg_wal_in_place(pair: UpgradeCluster) -> None:
         assert not [*standby.home.glob("data.old*"), *standby.home.glob("data.clone*"), *wal.glob(".pgherd*")]
 
 
-@pytest.mark.smoke
 def test_a_new_member_with_a_wal_volume_is_reinitialized_without_space_for_a_second_copy(pair: UpgradeCluster) -> None:
     primary = pair.leader()
     (standby,) = pair.others(primary)
