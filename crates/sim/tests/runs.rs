@@ -261,6 +261,7 @@ fn regression_seeds_pass() {
             "full" => Setup::draw(seed),
             "workload" => Setup::draw(seed).with_workload(),
             "outages" => Setup::with_outage(seed),
+            "disturbances" => Setup::disturbed(seed),
             "operations" => Setup::with_operation(seed),
             "consul" => Setup::draw(seed).on(Store::Consul),
             "kubernetes" => Setup::draw(seed).on(Store::Kubernetes),

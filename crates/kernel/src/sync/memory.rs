@@ -85,11 +85,8 @@ impl SyncMemory {
     /// Records an observation of PostgreSQL.
     pub fn observed(&mut self, running: Option<&RunningServer>, at: Instant) {
         let Some(primary) = running.filter(|running| !running.in_recovery) else {
-            self.ready.forget();
             self.identities = Identities::default();
-            (self.primary_since, self.waiting, self.responsiveness) =
-                (None, BTreeMap::new(), Responsiveness::default());
-            return;
+            return self.observation_failed();
         };
         self.primary_since.get_or_insert(at);
         let names = StandbyNames::read(&primary.sync.names);
@@ -115,6 +112,14 @@ impl SyncMemory {
         let commits_wait_since = self.commits_wait_since();
         self.responsiveness
             .record_losses(primary, commits_wait_since, at);
+    }
+
+    /// An unresponsive server keeps its connections, and so they stay verified. Otherwise one that
+    /// its standby has abandoned meanwhile would be taken for that of a foreign WAL receiver.
+    pub fn observation_failed(&mut self) {
+        self.ready.forget();
+        (self.primary_since, self.waiting, self.responsiveness) =
+            (None, BTreeMap::new(), Responsiveness::default());
     }
 
     /// The requested `synchronous_standby_names` now applies to every commit. All commits

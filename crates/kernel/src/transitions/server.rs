@@ -47,7 +47,10 @@ impl View {
         let position = state.serving().and_then(|running| running.position());
         self.upstream.position_observed(position);
         self.outages.postgres_observed(at);
-        self.sync.observed(state.controllable(), at);
+        match state.server {
+            Server::Unresponsive(_) => self.sync.observation_failed(),
+            _ => self.sync.observed(state.controllable(), at),
+        }
         self.unreplicated
             .observed(&state, self.sync.commits_wait_since());
         if let Some(running) = state.running() {

@@ -173,6 +173,24 @@ fn a_connection_that_the_member_confirms_is_not_probed_again() {
 }
 
 #[test]
+fn a_connection_stays_verified_while_postgresql_is_unresponsive() {
+    let mut leader = Leader::new(SyncMode::On);
+    leader.observes(&[7]).probes(streams_from("a"));
+    for (server, is_verified) in [
+        (Server::Unresponsive("timeout".into()), true),
+        (Server::Starting, false),
+    ] {
+        let state = PostgresState {
+            server,
+            ..leader.postgres.clone()
+        };
+        let observation = Observation::Postgres(Arc::new(state));
+        leader.view.apply(observation, leader.now);
+        assert_eq!(leader.observes(&[7]).is_verified(), is_verified);
+    }
+}
+
+#[test]
 fn a_connection_is_verified_again_when_the_member_has_a_new_address() {
     let mut leader = Leader::new(SyncMode::On);
     let publishes = |leader: &mut Leader, url: &str| {
