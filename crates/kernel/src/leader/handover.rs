@@ -125,12 +125,14 @@ fn await_successor(
 }
 
 /// When commits became impossible: the shutdown checkpoint was observed during archiving, or the
-/// server stopped.
+/// server stopped. A later operation, such as a check of the other site, must not restart the wait.
 fn stopped_at(view: &View, now: Instant) -> Instant {
-    let down = || view.ended.as_ref().map_or(now, |ended| ended.at);
-    view.server
-        .since(TimedState::Archiving)
-        .unwrap_or_else(down)
+    let stop = (view.ended.as_ref()).filter(|it| matches!(it.operation, Operation::Stop { .. }));
+    let archiving_since = view.server.since(TimedState::Archiving);
+    archiving_since
+        .or(stop.map(|it| it.at))
+        .or(view.server.since(TimedState::Stopped))
+        .unwrap_or(now)
 }
 
 /// A member that has the shutdown checkpoint keeps it, so responses to probes sent during the

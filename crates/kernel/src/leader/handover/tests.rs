@@ -408,6 +408,32 @@ fn the_leader_remains_if_no_member_has_the_shutdown_checkpoint() {
 }
 
 #[test]
+fn a_check_of_the_other_site_does_not_restart_the_wait_for_a_successor() {
+    let (mut view, now) = handing_over(primary())
+        .peers(vec![("b", silent()), ("c", responded(999))])
+        .with_cluster(|c| c.failover = None)
+        .build();
+    let stopped_at = now.mono.minus(SUCCESSOR_TIMEOUT);
+    view.server.entered(TimedState::Stopped, stopped_at);
+    view.ended.as_mut().unwrap().at = stopped_at;
+    view.remote_site.cleared_at = None;
+    view.settings.remote_site = Some(StandbyCluster {
+        host: Some("far".into()),
+        port: 5432,
+    });
+    let decision = decide(&view, now);
+    assert_eq!(decision.reason.id(), "CheckingRemoteSite");
+    let Action::Start { id, .. } = decision.role else {
+        panic!("{decision:?}")
+    };
+    view.dispatched(&decision, now);
+    let end = OperationEnd::Done;
+    view.apply(crate::Observation::OperationFinished { id, end }, now);
+    probed_at(&mut view, 60_000);
+    assert_eq!(name_of(&decide(&view, now).role), "Start StartPrimary");
+}
+
+#[test]
 fn wal_written_since_the_probe_does_not_disqualify_a_candidate() {
     let (mut view, mut now) =
         with_candidate(with_request(primary(), Some("a"), None, None)).build();
