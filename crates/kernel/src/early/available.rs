@@ -103,6 +103,15 @@ pub(crate) fn is_available(view: &View) -> bool {
     cluster.is_some_and(|cluster| available(view, cluster).is_ok())
 }
 
+/// Early failover is available, and one of the voters may be promoted.
+pub(super) fn has_successor(view: &View) -> bool {
+    view.cluster.get().is_some_and(|cluster| {
+        let mut eligible = cluster.members.values().filter(|it| it.doc.is_eligible());
+        available(view, cluster)
+            .is_ok_and(|(_, key)| eligible.any(|it| key.standbys.contains(&(&it.name).into())))
+    })
+}
+
 /// Does any member run Patroni, or a pgherd release without early failover? That rules out an early
 /// failover. Any other member may gain support at any moment, before its member key shows it.
 pub(crate) fn has_older_agent(cluster: &Cluster) -> bool {

@@ -11,7 +11,7 @@
 //! An outage of the DCS alone must not move the primary. A voter therefore accepts a resignation
 //! only after a read of the DCS, and not while it shares the outage.
 
-use super::available::is_available;
+use super::available::{has_successor, is_available};
 use crate::View;
 use pgherd_types::{Instant, Resignation};
 
@@ -39,7 +39,7 @@ pub fn awaits_dcs_read(view: &View) -> bool {
 /// Whether an early failover should replace the crash recovery. No member takes over while its
 /// failsafe acknowledgement is valid.
 pub fn replaces_recovery(view: &View, now: Instant) -> bool {
-    view.prefers_failover_to_recovery(now) && is_available(view) && !view.lease.agreed(now)
+    view.prefers_failover_to_recovery(now) && has_successor(view) && !view.lease.agreed(now)
 }
 
 /// The primary was demoted, isolated or has crashed, and needs the DCS to start again. A planned

@@ -195,6 +195,12 @@ mod tests {
     }
 
     #[test]
+    fn the_recovery_continues_if_no_voter_may_be_promoted() {
+        let case = leader(GIB).with_member("b", |doc| doc.tags.nofailover = true);
+        assert!(!resigns_after(case, 10));
+    }
+
+    #[test]
     fn a_setting_that_is_newer_than_the_last_observation_keeps_the_recovery() {
         let changes: [fn(&mut MemberDoc); 2] = [
             |doc| doc.commits_wait = false,
