@@ -12,6 +12,8 @@ use std::ops::Range;
 const TERMINATION_MS: u64 = 100;
 /// How often an event that waits for the startup process is retried.
 pub const REPLAY_POLL_MS: u64 = 50;
+/// The size of the WAL record that lists the running transactions.
+const RUNNING_TRANSACTIONS_BYTES: u64 = 56;
 
 /// A transaction with more subtransactions than a snapshot can list. A standby that starts with its
 /// end of WAL in this range admits no sessions.
@@ -66,6 +68,22 @@ impl World {
             for job in self.batch_jobs.iter_mut().filter(|it| it.is_open_in(data)) {
                 job.wal.end = data.wal_end + 1;
             }
+        }
+    }
+
+    /// PostgreSQL logs its running transactions periodically, also while all commits wait. Without
+    /// that record, a standby would never learn that the batch jobs of primary `n` have ended.
+    pub fn log_running_transactions(&mut self, n: usize) {
+        let is_awaited = self.nodes.iter().any(|node| node.pg.is_warm);
+        let pg = &mut self.nodes[n].pg;
+        let logs = is_awaited && pg.writable && pg.proc == Proc::Running;
+        let has_just_ended = |data: &&mut Data| {
+            let mut jobs = self.batch_jobs.iter();
+            jobs.any(|it| it.is_open_in(data) && it.wal.end != u64::MAX)
+        };
+        if logs && let Some(data) = pg.data.as_mut().filter(has_just_ended) {
+            data.wal_end += RUNNING_TRANSACTIONS_BYTES;
+            self.ship(n);
         }
     }
 

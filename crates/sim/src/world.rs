@@ -791,6 +791,9 @@ impl World {
         self.consume();
         for n in 0..self.nodes.len() {
             let waits = self.clients_wait(n);
+            if waits {
+                self.log_running_transactions(n);
+            }
             let pg = &mut self.nodes[n].pg;
             let busy = pg.writable && pg.stalled_until <= self.now;
             let served = pg.proc == Proc::Running || (busy && self.rng.permille(300));
