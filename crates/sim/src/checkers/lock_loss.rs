@@ -1,9 +1,10 @@
 //! What members can know when the leader lock disappears without expiring.
 
 use crate::checkers::exemptions::Exemption;
+use crate::postgres::Proc;
 use crate::store::Store;
 use crate::world::World;
-use pgherd_types::{Cluster, Instant, MemberName, Role, ServerPhase, Timeline};
+use pgherd_types::{Cluster, Instant, MemberName, Role, Server, ServerPhase, Timeline};
 use std::time::Duration;
 
 /// A reading of a lease proves nothing about its last moments, because clocks drift.
@@ -151,8 +152,21 @@ impl World {
             // To node `n` this is an ordinary expiry.
             return None;
         }
-        let has_stopped = |holder: usize| self.publishes_its_state(holder);
+        let has_stopped = |holder| self.publishes_its_state(holder) && !self.hides_its_role(holder);
         (!loss.holder.is_some_and(has_stopped)).then_some(Exemption::AwaitedFence)
+    }
+
+    /// The server of the former holder `n` is starting, and its member key cannot show that it will
+    /// be read-only.
+    fn hides_its_role(&self, n: usize) -> bool {
+        let evidence = self.evidence(n);
+        // The monitor polls a stopped server every second, but the simulator once per `loop_wait`.
+        let is_unobserved =
+            (evidence.postgres.as_ref()).is_some_and(|it| it.server == Server::Stopped);
+        // The holder of a deleted key may acquire it again until its fence deadline.
+        let may_reacquire =
+            (self.etcd.key_removed_at).is_some_and(|at| self.now < at + self.ttl_longest());
+        self.nodes[n].pg.proc == Proc::Starting && (is_unobserved || may_reacquire)
     }
 
     fn publishes_its_state(&self, n: usize) -> bool {
