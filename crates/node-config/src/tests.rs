@@ -920,7 +920,7 @@ fn webhooks_and_headers_are_read() {
             "{url: 'https://x/', cacert: [a]}",
             "events.webhooks[0].cacert",
         ),
-        ("{url: 'http://user:pw@x/'}", "events.webhooks[0].url"),
+        ("{url: 'http://user:webhook-password@x/'}", "events.webhooks[0].url"),
         ("{types: [leader]}", "events.webhooks[0].url"),
         (
             "{url: 'http://x/', types: [Leader]}",
@@ -936,7 +936,7 @@ fn webhooks_and_headers_are_read() {
             .unwrap_err()
             .to_string();
         assert!(
-            error.contains(key) && !error.contains("pw"),
+            error.contains(key) && !error.contains("webhook-password"),
             "{bad}: {error}"
         );
     }
