@@ -84,8 +84,13 @@ impl LeaderLease {
 
     /// Another member has reserved a timeline in a term that this node has not seen.
     pub(crate) fn term_missed(&mut self, now: Instant) {
+        self.0 = State::unknown_holder(now);
+    }
+
+    /// Another member has reserved a timeline first. If it holds the lock, its term was not missed.
+    pub(crate) fn reservation_refused(&mut self, now: Instant) {
         if !matches!(self.0, State::Held(_)) {
-            self.0 = State::unknown_holder(now);
+            self.term_missed(now);
         }
     }
 

@@ -116,20 +116,26 @@ impl View {
     fn lock_read(&mut self, cluster: &Cluster, now: Instant) {
         let me = &self.me.name;
         let before = self.cluster.get();
-        if before.is_some_and(|it| it.other_leader(me).is_some()) {
-            // Only an early failover gives a member both keys at once. Its votes are the fence.
-            let key = cluster.sync.active();
-            if cluster.is_led_by(me) && key.is_some_and(|it| it.is_led_by(&me.into())) {
-                self.leader_lease.clear();
-            }
+        // Only an early failover gives a member both keys at once. Its votes are the fence.
+        let took_over = before.is_some_and(|it| it.other_leader(me).is_some())
+            && cluster.is_led_by(me)
+            && (cluster.sync.active()).is_some_and(|it| it.is_led_by(&me.into()));
+        if took_over {
+            self.leader_lease.clear();
         } else if before.is_some_and(|it| self.has_missed_term(it, cluster)) {
             self.leader_lease.term_missed(now);
         }
         self.leader_lease.cluster_read(cluster, me, now);
     }
 
-    /// Whether another member was promoted since `before`, which shows no other leader.
+    /// Whether another member was promoted and has lost the lock since `before`. That need not be
+    /// the leader in `before`, so the end of that leader's term proves nothing.
     fn has_missed_term(&self, before: &Cluster, cluster: &Cluster) -> bool {
+        let other_lease = cluster.other_leader(&self.me.name).and_then(|it| it.lease);
+        // A standby leader only records the timelines of the remote cluster.
+        if other_lease.is_some() || self.settings.standby_cluster.is_some() {
+            return false;
+        }
         let holds_lock = cluster.is_led_by(&self.me.name);
         // A read can show this node's reservation before the response does.
         let own = self.requests.writes.values().find_map(|it| match it.what {
@@ -143,7 +149,7 @@ impl View {
         let known = before.latest_timeline().max(own);
         match holds_lock {
             true => cluster.timeline_reserved > known.max(cluster.restored_timeline()),
-            false => before.leader.is_none() && cluster.latest_timeline() > known,
+            false => cluster.latest_timeline() > known,
         }
     }
 
@@ -302,7 +308,7 @@ impl View {
             matches!((write, cause), (DcsWrite::History(_), DcsError::Denied(_)));
         // The conflicting reservation may be for the same ID, so a read would not reveal it.
         if let (DcsWrite::ReserveTimeline { .. }, DcsError::Conflict) = (write, cause) {
-            self.leader_lease.term_missed(now);
+            self.leader_lease.reservation_refused(now);
         }
         let compared = match write {
             DcsWrite::Sync(SyncWrite { seen, .. }) => Some(*seen),

@@ -227,16 +227,43 @@ fn after_a_start_only_the_last_primary_must_show_that_it_has_stopped() {
     assert_eq!(["a", "b", "c"].map(waits), [false, true, false]);
 }
 
-#[test]
-fn a_missed_term_is_awaited() {
-    let mut standby = Standby::with_remaining(1);
-    standby.after_ms(1400).reads(lease_ends);
-    standby.after_ms(5000).reads(|cluster| {
+/// The next read shows that `c` was promoted, and that its lease is gone.
+fn assert_missed_term_is_awaited(standby: &mut Standby) {
+    standby.after_ms(1400).reads(|cluster| {
+        cluster.leader = None;
         cluster.members.remove(&"c".into());
         cluster.timeline_reserved = Some(Timeline(2));
     });
     assert!(standby.after_ms(29_999).observes().awaits_fence());
     assert!(!standby.after_ms(1).observes().awaits_fence());
+}
+
+#[test]
+fn a_missed_term_is_awaited() {
+    let mut standby = Standby::with_remaining(1);
+    assert_missed_term_is_awaited(standby.after_ms(1400).reads(lease_ends));
+}
+
+#[test]
+fn a_former_leader_awaits_a_missed_term() {
+    let mut standby = Standby::with_remaining(0);
+    standby.reads(lease_ends);
+    standby.reads(|it| it.leader = replica().locked().cluster.leader);
+    assert_missed_term_is_awaited(&mut standby);
+}
+
+#[test]
+fn the_expiry_of_the_last_known_leader_does_not_end_a_missed_term() {
+    let mut standby = Standby::with_remaining(1);
+    lease_ends(&mut standby.cluster);
+    assert_missed_term_is_awaited(&mut standby);
+}
+
+#[test]
+fn the_demotion_of_the_last_known_leader_does_not_end_a_missed_term() {
+    let mut standby = Standby::with_remaining(25);
+    leaders_key(&mut standby.cluster).doc.role = Some(Role::Replica);
+    assert_missed_term_is_awaited(&mut standby);
 }
 
 #[test]
