@@ -252,7 +252,7 @@ pub struct Node {
     /// A snapshot of its disk that is going to be restored.
     pub snapshot: Option<DiskSnapshot>,
     /// Its data directory as it was before a restore, until the node has every guaranteed commit
-    /// again.
+    /// and the WAL that it has published again.
     pub lost_by_restore: Option<Data>,
     pub upgrade: UpgradeFiles,
 }

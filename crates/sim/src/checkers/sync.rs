@@ -216,7 +216,8 @@ impl World {
     pub fn check_winner_has_all_commits(&mut self) {
         for n in 0..self.nodes.len() {
             let streams = self.nodes[n].pg.receiver.is_some();
-            if self.nodes[n].lost_by_restore.is_some() && streams && self.uncovered(n).is_none() {
+            let has_caught_up = || self.uncovered(n).is_none() && !self.lacks_published_wal(n);
+            if self.nodes[n].lost_by_restore.is_some() && streams && has_caught_up() {
                 self.nodes[n].lost_by_restore = None;
             }
         }
