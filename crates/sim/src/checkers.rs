@@ -33,9 +33,8 @@
 //!   back in time. S3 still applies.
 //! - After a restore, no eligible member is known to have the lost WAL: L1, and the run ends. Only
 //!   an operator may accept the data loss.
-//! - etcd revokes a lease, and the next leader has neither a recent reading of that lease nor a
-//!   replication connection to the old primary: S1, S3 and S5 for the old primary until its lease
-//!   would have expired, because the revocation is indistinguishable from an expiry.
+//! - etcd revokes the lease of a standby leader whose term the next leader has not seen: S1 for the
+//!   virtual IP address until the lease would have expired, because no key records that term.
 //! - etcd has just revoked the lease of a node that begins a promotion: S2 for this node, whose
 //!   agent cannot know yet. S1 and S3 still apply.
 //! - The leader lock disappears early and its holder cannot report that it has stopped: L4 for

@@ -25,6 +25,8 @@ pub struct Evidence {
     pub leader: Option<LeaderKey>,
     /// The revision of the `sync` key, from the same source.
     pub sync_revision: Option<Revision>,
+    /// The last other member that a read has shown as the leader.
+    pub last_other_leader: Option<MemberName>,
     pub lock: LockEvidence,
     pub dcs_is_lost: bool,
     pub sync_mode: SyncMode,
@@ -168,6 +170,9 @@ impl Evidence {
         }
         self.cluster = Some(Arc::clone(cluster));
         self.leader.clone_from(&cluster.leader);
+        if let Some(key) = cluster.other_leader(me) {
+            self.last_other_leader = Some(key.name.clone());
+        }
         self.sync_revision = cluster.sync.revision();
         (self.read_at, self.dcs_is_lost) = (read_at, false);
     }

@@ -15,6 +15,8 @@ pub enum Exemption {
     LeaderKeyRemoved,
     /// S1, S3: a primary runs without the leader lock in maintenance mode, or shortly afterwards.
     MaintenanceMode,
+    /// S1: a standby leader whose term its successor has not seen keeps the virtual IP address.
+    UnseenStandbyLeader,
     /// S2: etcd has just revoked the lease.
     LeaseJustRevoked,
     /// S2: all members have given a failsafe acknowledgement.
@@ -118,6 +120,7 @@ impl Exemption {
         match self {
             Self::LeaderKeyRemoved => [3, 0, 0, 0, 1],
             Self::MaintenanceMode => [17, 8, 9, 0, 7],
+            Self::UnseenStandbyLeader => [0, 0, 0, 0, 0],
             Self::LeaseJustRevoked => [0, 0, 0, 0, 0],
             Self::FailsafePrimary => [3, 0, 0, 0, 1],
             Self::LateCommand => [1, 0, 0, 0, 0],

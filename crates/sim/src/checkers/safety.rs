@@ -68,8 +68,21 @@ impl World {
         if self.evidence(n).durable.paused && self.etcd.leader() != Some(n) {
             return Some(Exemption::MaintenanceMode);
         }
+        if self.is_unseen_standby_leader(n) {
+            return Some(Exemption::UnseenStandbyLeader);
+        }
         let (until, cause) = self.nodes[n].exempt_until?;
         (self.now < until).then_some(cause)
+    }
+
+    /// The lease of the standby leader `n` was revoked, and its successor has not seen that term.
+    fn is_unseen_standby_leader(&self, n: usize) -> bool {
+        let node = &self.nodes[n];
+        let has_seen = |m| self.evidence(m).last_other_leader.as_ref() == Some(&node.me.name);
+        self.config.standby_cluster
+            && !node.pg.may_be_writable()
+            && self.now < node.revoked_lease_until
+            && self.etcd.leader().is_some_and(|m| m != n && !has_seen(m))
     }
 
     /// When maintenance mode ends, a primary without a valid leader lock needs time to acquire the
