@@ -48,9 +48,10 @@ impl View {
             return;
         };
         // A standby leader accepts no writes, but it keeps the virtual IP address until its
-        // deadline.
+        // deadline. It is awaited only if it is known to have existed.
+        let was_held = lock.holder.is_some() || lock.is_missed_term;
         let is_over = self.former_fence_deadline() <= Some(now)
-            || (self.settings.standby_cluster.is_some() && lock.holder.is_none())
+            || (self.settings.standby_cluster.is_some() && !was_held)
             || has_stopped(self, cluster, lock);
         if is_over {
             self.leader_lease.clear();

@@ -61,6 +61,8 @@ pub struct VanishedLock {
     pub noticed_at: Instant,
     /// It certainly vanished before its lease could expire. Otherwise the cause is unknown.
     pub early: bool,
+    /// A new timeline proves that an unknown member has held the lock.
+    pub is_missed_term: bool,
 }
 
 impl LeaderLease {
@@ -84,13 +86,18 @@ impl LeaderLease {
 
     /// Another member has reserved a timeline in a term that this node has not seen.
     pub(crate) fn term_missed(&mut self, now: Instant) {
-        self.0 = State::unknown_holder(now);
+        self.0 = State::Vanished(VanishedLock {
+            holder: None,
+            noticed_at: now,
+            early: false,
+            is_missed_term: true,
+        });
     }
 
     /// Another member has reserved a timeline first. If it holds the lock, its term was not missed.
     pub(crate) fn reservation_refused(&mut self, now: Instant) {
         if !matches!(self.0, State::Held(_)) {
-            self.term_missed(now);
+            self.0 = State::unknown_holder(now);
         }
     }
 
@@ -223,6 +230,7 @@ impl State {
             holder: None,
             noticed_at,
             early: false,
+            is_missed_term: false,
         })
     }
 }
@@ -242,6 +250,7 @@ impl Watched {
             holder: Some((self.holder, self.lease)),
             noticed_at: now,
             early,
+            is_missed_term: false,
         })
     }
 }

@@ -315,6 +315,18 @@ fn a_standby_cluster_waits_after_a_revocation_too() {
 }
 
 #[test]
+fn the_demotion_to_a_standby_cluster_does_not_end_a_missed_term() {
+    let mut standby = Standby::with_remaining(25);
+    lease_ends(&mut standby.cluster);
+    standby.reads(|it| it.timeline_reserved = Some(Timeline(2)));
+    standby.view.settings.standby_cluster = Some(StandbyCluster {
+        host: None,
+        port: 5432,
+    });
+    assert!(standby.observes().view.former_fence_deadline().is_some());
+}
+
+#[test]
 fn a_restarted_standby_waits_for_a_primary_whose_member_key_has_outlived_the_lock() {
     let restarted = || replica().unlocked().with_server(|it| it.streaming = false);
     let mut standby = Standby::of(restarted());
