@@ -90,8 +90,8 @@ pub struct StoreState {
     zookeeper: zookeeper::ZooKeeper,
     /// Whether a session held Consul's `leader` key at the last backup, and which had ended.
     backup: (bool, BTreeSet<i64>),
-    /// The writes of `status` that have been applied, oldest first.
-    status_writes: Vec<Arc<DcsWrite>>,
+    /// When the last applied write of `status` was sent.
+    status_sent_at: u64,
 }
 
 /// A request in flight.
@@ -105,6 +105,7 @@ pub struct Sent {
 #[derive(Copy, Clone, Debug, Default)]
 struct Basis {
     call: CallId,
+    sent_at: u64,
     /// The call must prove leadership.
     proves: bool,
     record_version: u64,
@@ -141,7 +142,24 @@ pub struct Reading {
 impl World {
     /// Executes a request of node `n`.
     pub fn serve(&mut self, n: usize, sent: &Sent) -> Response {
-        let Sent { request, basis } = sent;
+        let status = match &sent.request {
+            Request::Write(_, write) if matches!(**write, DcsWrite::Status(_)) => write,
+            _ => return self.serve_on_store(n, sent),
+        };
+        // The adapters compare the key's revision, so a delayed write cannot undo a later one.
+        if sent.basis.sent_at < self.store.status_sent_at
+            && **status != DcsWrite::Status(self.etcd.cluster.status.clone())
+        {
+            return Response::Plain(Reply::No);
+        }
+        let response = self.serve_on_store(n, sent);
+        if matches!(response, Response::Plain(Reply::Yes)) {
+            self.store.status_sent_at = self.store.status_sent_at.max(sent.basis.sent_at);
+        }
+        response
+    }
+
+    fn serve_on_store(&mut self, n: usize, Sent { request, basis }: &Sent) -> Response {
         match (self.setup.store, request) {
             (Store::Etcd, _) => Response::Plain(self.serve_keys(n, request)),
             (_, Request::Range | Request::TimeToLive(_)) => Response::Reading(Reading {
@@ -159,22 +177,7 @@ impl World {
 
     fn serve_keys(&mut self, n: usize, request: &Request) -> Reply {
         let name = self.nodes[n].me.name.clone();
-        let status = match request {
-            Request::Write(_, write) if matches!(**write, DcsWrite::Status(_)) => write,
-            _ => return self.etcd.serve(n, &name, request, self.now),
-        };
-        // The adapters compare the key's revision, so a late duplicate cannot undo a later write.
-        let mut superseded = self.store.status_writes.iter().rev().skip(1);
-        if **status != DcsWrite::Status(self.etcd.cluster.status.clone())
-            && superseded.any(|it| Arc::ptr_eq(it, status))
-        {
-            return Reply::No;
-        }
-        let reply = self.etcd.serve(n, &name, request, self.now);
-        if matches!(reply, Reply::Yes) {
-            self.store.status_writes.push(status.clone());
-        }
-        reply
+        self.etcd.serve(n, &name, request, self.now)
     }
 
     /// Executes a request whose condition on the lock is evaluated against `leader`.

@@ -40,7 +40,10 @@ impl World {
         let (inc, holder) = (self.nodes[n].inc, self.record_lease());
         let agent = self.nodes[n].agent.as_mut();
         let Some(agent) = agent.filter(|_| self.setup.store != Store::Etcd) else {
-            let basis = Basis::default();
+            let basis = Basis {
+                sent_at: self.now,
+                ..Basis::default()
+            };
             return Sent { request, basis };
         };
         agent.timers.own.extend(agent.lease);
@@ -57,6 +60,7 @@ impl World {
             || self.setup.injected == Some(InjectedBug::HeartbeatIgnored);
         let basis = Basis {
             call: (n, inc, id),
+            sent_at: self.now,
             proves,
             record_version,
             is_free,
