@@ -205,7 +205,10 @@ impl World {
         let expires_at = timers.lock.observe(record.version, ttl, local);
         expiries.push(expires_at);
         let has_expired = expires_at <= local && !is_ours && !reading.key_is_locked;
-        timers.expired_version = has_expired.then_some(record.version);
+        // An acquire reads the keys again, so a delayed read of a locked key does not prevent it.
+        if !reading.key_is_locked {
+            timers.expired_version = has_expired.then_some(record.version);
+        }
         if !reading.key_is_locked && (has_expired || is_vacated || is_ignored) {
             let cluster = Arc::make_mut(cluster);
             (cluster.leader, cluster.status_is_leaders) = (None, false);
