@@ -5,7 +5,7 @@
 
 use crate::postgres::{CHECKPOINT_BYTES, Data, Proc};
 use crate::world::{Ev, World};
-use pgherd_types::{HistoryRow, Lsn, StandbyCluster, Timeline};
+use pgherd_types::{HistoryRow, Lsn, Operation, StandbyCluster, Timeline};
 use std::sync::Arc;
 
 /// The node index that represents the remote primary.
@@ -81,7 +81,12 @@ impl World {
     }
 
     fn take_over(&mut self) -> Option<Data> {
-        let safe = |node: &crate::node::Node| node.pg.proc == Proc::Stopped || node.pg.in_recovery;
+        let safe = |node: &crate::node::Node| {
+            let operation = node.agent.as_ref().and_then(|it| it.op.as_ref());
+            let is_promoting =
+                operation.is_some_and(|it| matches!(it.operation, Operation::Promote { .. }));
+            node.pg.proc == Proc::Stopped || (node.pg.in_recovery && !is_promoting)
+        };
         let best = self
             .nodes
             .iter()
