@@ -113,7 +113,11 @@ impl World {
                 !self.lacks_published_wal(n) && nodes().filter(votes).count() > key.quorum as usize
             }
         };
-        nodes().any(|n| self.lacks_published_wal(n))
+        let lost_its_timeline = |n: usize| {
+            let lost = self.nodes[n].lost_by_restore.as_ref();
+            lost.map(|it| it.timeline) > self.held(n).map(|(timeline, _)| timeline)
+        };
+        nodes().any(|n| self.lacks_published_wal(n) || lost_its_timeline(n))
             && !nodes().any(|n| allows_promotion(n) && is_candidate(n))
     }
 
