@@ -145,14 +145,12 @@ impl World {
     /// Has the agent observed the free lock, the current synchronous mode and its running server?
     fn is_informed(&self, n: usize) -> bool {
         let evidence = self.evidence(n);
-        // Unlike the monitor, the simulator polls a server that was unresponsive or not streaming
-        // only once per `loop_wait`.
+        // The simulator polls a server that was unresponsive or lagging only once per `loop_wait`.
         let server = evidence.postgres.as_ref().and_then(|it| match &it.server {
             Server::Running(server) | Server::WarmStandby(server) => Some(server),
             _ => None,
         });
-        let has_caught_up_since = server.is_some_and(|it| !it.streaming)
-            && self.nodes[n].pg.receiver.is_some()
+        let has_caught_up_since = self.nodes[n].pg.receiver.is_some()
             && evidence
                 .standby_position
                 .is_some_and(|(timeline, lsn)| !self.is_position_current_enough(timeline, lsn.0));
