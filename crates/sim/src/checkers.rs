@@ -46,8 +46,8 @@
 //!   looks like a deletion of the leader key.
 //! - On Consul or Kubernetes, a standby has missed the expiry, and the holder's member key still
 //!   shows a primary: L4 for `ttl`, for the same reason.
-//! - On Kubernetes, the member key of the last holder outlasts its lock and its responses are
-//!   unusable: L4 until that key expires, because the key is the only evidence of its role.
+//! - The member key of a former holder outlasts its lock and its responses are unusable: L4 until
+//!   that key expires, because the key is the only evidence of its role.
 //! - The DCS has gone back in time and a member cannot report its position: L4 for every member
 //!   but the last primary, because the keys no longer show who has every commit.
 //! - etcd was restored and a member has lost its data: L1, and the run ends. That member may have

@@ -67,7 +67,7 @@ pub enum Exemption {
     LateHeartbeat,
     /// L4: WAL has arrived within `primary_race_backoff`.
     RaceBackoff,
-    /// L4: on Kubernetes, a member key shows a primary whose responses are unusable.
+    /// L4: a member key shows a primary whose responses are unusable.
     UnverifiableHolder,
     /// L4: a member cannot report its position after a rollback of the DCS.
     PositionsAfterRollback,

@@ -203,18 +203,18 @@ impl World {
         self.nodes[n].pg.receiver.is_some() && Some(self.local(n)) < ends_at
     }
 
-    /// On Kubernetes a member key can outlast the leader lock. If the holder's responses are
-    /// unusable, node `n` has to believe a key that shows a primary until it expires.
+    /// A member key can outlast the leader lock on Kubernetes, and after an early failover. If the
+    /// holder's responses are unusable, node `n` has to believe a key that shows a primary until it
+    /// expires.
     fn sees_unverifiable_holder(&self, n: usize) -> bool {
-        let holder = self.etcd.leader().map(|holder| &self.nodes[holder]);
+        let is_kubernetes = self.setup.store == Store::Kubernetes;
+        let expired = self.etcd.leader().filter(|_| is_kubernetes);
         let cluster = self.evidence(n).cluster.as_ref();
-        holder.zip(cluster).is_some_and(|(holder, cluster)| {
-            self.setup.store == Store::Kubernetes
-                && holder.peer_access != PeerAccess::Normal
-                && cluster
-                    .members
-                    .get(&holder.me.name)
-                    .is_some_and(|it| it.doc.role == Some(Role::Primary))
+        expired.iter().chain(&self.etcd.replaced_early).any(|m| {
+            let holder = &self.nodes[*m];
+            let doc = cluster.and_then(|it| it.doc_of(&holder.me.name));
+            holder.peer_access != PeerAccess::Normal
+                && doc.is_some_and(|it| it.role == Some(Role::Primary))
         })
     }
 
