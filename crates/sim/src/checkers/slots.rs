@@ -8,6 +8,7 @@
 use crate::checkers::exemptions::Exemption;
 use crate::postgres::Data;
 use crate::slots::SLOTS;
+use crate::store::Store;
 use crate::world::World;
 use pgherd_types::{Decoding, Timeline};
 use std::collections::{BTreeMap, BTreeSet};
@@ -108,7 +109,17 @@ impl World {
         let (status, published) = (&self.etcd.cluster.status, &mut self.checks.slots_published);
         let by_leader = self.etcd.cluster.status_is_leaders && self.etcd.leader().is_some();
         let is_published = |name: &str| by_leader && status.slots.contains_key(name);
-        published.retain(|name, _| is_published(name));
+        // On Consul, the members still see the same leader while only its heartbeat remains.
+        let is_same_term = self.setup.store == Store::Consul
+            && self
+                .etcd
+                .leader()
+                .is_some_and(|it| self.nodes[it].pg.writable)
+            && status
+                .published_by
+                .as_ref()
+                .is_some_and(|(name, _)| self.etcd.cluster.is_led_by(name));
+        published.retain(|name, _| (by_leader || is_same_term) && status.slots.contains_key(*name));
         for name in SLOTS.into_iter().filter(|name| is_published(name)) {
             published.entry(name).or_insert(self.now);
         }
