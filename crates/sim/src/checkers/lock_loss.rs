@@ -152,7 +152,7 @@ impl World {
             // To node `n` this is an ordinary expiry.
             return None;
         }
-        let has_stopped = |holder| self.publishes_its_state(holder) && !self.hides_its_role(holder);
+        let has_stopped = |holder| self.publishes_its_state(holder);
         (!loss.holder.is_some_and(has_stopped)).then_some(Exemption::AwaitedFence)
     }
 
@@ -182,5 +182,6 @@ impl World {
             && node.operator_slow == 0
             && !self.etcd.cluster.records.is_removed(node.me.name.as_str())
             && self.is_well_connected(n)
+            && !self.hides_its_role(n)
     }
 }
