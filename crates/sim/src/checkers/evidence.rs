@@ -179,7 +179,7 @@ impl Evidence {
 
     fn lock_acquired(&mut self, grant: LeaseGrant) {
         self.durable.leader_grant = Some(grant);
-        self.lock = LockEvidence::default();
+        self.lock.acquired();
         self.dcs_is_lost = false;
         self.vetoed_at = None;
         self.reinitialization_requested = false;

@@ -35,11 +35,18 @@ pub struct LockEvidence {
     stop_was_published: bool,
     /// The agent did not see the lock expire, and a member key showed the last primary afterwards.
     primary_key_remained: bool,
-    /// The latest timeline, if the last read showed no leader.
-    leaderless_on: Option<Option<Timeline>>,
+    /// The latest timeline in the last read.
+    latest_timeline: Option<Timeline>,
 }
 
 impl LockEvidence {
+    pub fn acquired(&mut self) {
+        *self = Self {
+            latest_timeline: self.latest_timeline,
+            ..Self::default()
+        };
+    }
+
     pub fn lease_read(&mut self, requested_at: Instant, remaining: Duration) {
         if self.holder.is_some() && self.vanished_at.is_none() {
             (self.read_at, self.lasts_until) = (requested_at, Some(requested_at + remaining));
@@ -54,11 +61,12 @@ impl LockEvidence {
         now: Instant,
     ) {
         let latest = cluster.latest_timeline();
-        let has_missed_term = self.leaderless_on.is_some_and(|it| it < latest);
+        let lock = cluster.leader.as_ref().filter(|key| key.lease.is_some());
+        let has_missed_term = lock.is_none() && self.latest_timeline < latest;
         if has_missed_term {
             *self = Self::default();
         }
-        if let Some(key) = cluster.leader.as_ref().filter(|key| key.lease.is_some()) {
+        if let Some(key) = lock {
             let holder = Some(&key.name).filter(|name| *name != me);
             if self.vanished_at.is_some() || self.holder.as_ref() != holder {
                 *self = Self {
@@ -83,7 +91,7 @@ impl LockEvidence {
             }
             self.stop_was_published |= self.shows_stop(cluster);
         }
-        self.leaderless_on = cluster.leader.is_none().then_some(latest);
+        self.latest_timeline = latest;
     }
 
     fn shows_stop(&self, cluster: &Cluster) -> bool {
