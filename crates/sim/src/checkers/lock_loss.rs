@@ -35,6 +35,8 @@ pub struct LockEvidence {
     stop_was_published: bool,
     /// The agent did not see the lock expire, and a member key showed the last primary afterwards.
     primary_key_remained: bool,
+    /// The agent started while the key named its node, so it has not seen the previous term end.
+    has_inherited_key: bool,
     /// The latest timeline in the last read.
     latest_timeline: Option<Timeline>,
 }
@@ -68,7 +70,10 @@ impl LockEvidence {
         }
         if let Some(key) = lock {
             let holder = Some(&key.name).filter(|name| *name != me);
-            if self.vanished_at.is_some() || self.holder.as_ref() != holder {
+            if holder.is_none() && (is_first || self.has_inherited_key) {
+                self.has_inherited_key = true;
+                self.vanished_at.get_or_insert(now);
+            } else if self.vanished_at.is_some() || self.holder.as_ref() != holder {
                 *self = Self {
                     holder: holder.cloned(),
                     ..Self::default()
