@@ -51,6 +51,8 @@ struct Reading {
     requested_at: Instant,
     /// The lease does not expire before this time.
     expires_at: Instant,
+    /// The DCS has been unreachable since, so a renewal may have gone unnoticed.
+    precedes_outage: bool,
 }
 
 /// A leader lock that is gone, although its expiry was not observed.
@@ -143,6 +145,14 @@ impl LeaderLease {
         }
     }
 
+    pub(crate) fn dcs_lost(&mut self) {
+        if let State::Held(watched) = &mut self.0
+            && let Some(reading) = &mut watched.reading
+        {
+            reading.precedes_outage = true;
+        }
+    }
+
     /// Which lease to read, and the latest time for that.
     pub(crate) fn next_reading(
         &self,
@@ -209,6 +219,7 @@ impl LeaderLease {
             watched.reading = Some(Reading {
                 requested_at,
                 expires_at: requested_at + remaining,
+                precedes_outage: false,
             });
         }
     }
@@ -241,6 +252,7 @@ impl Watched {
             _ if reported == Some(LockEnd::Expired) => return State::Clear,
             _ if reported.is_some() => true,
             Some(reading) if now + CLOCK_TOLERANCE < reading.expires_at => true,
+            Some(reading) if reading.precedes_outage => false,
             Some(reading) if now <= reading.requested_at + READING_MAX_AGE => return State::Clear,
             Some(_) => false,
             // It vanished before the first reading was complete.

@@ -38,6 +38,7 @@ impl View {
             }
             Observation::DcsLost { since } => {
                 self.dcs_lost_since = Some(self.dcs_lost_since.unwrap_or(since));
+                self.leader_lease.dcs_lost();
                 // Only the DCS shows that an upstream standby is reinitialized and loses its slots.
                 if crate::slots::has_upstream_standby(self) {
                     self.slots.readiness.forget();

@@ -423,3 +423,20 @@ fn a_restarted_agent_that_finds_its_own_lock_awaits_the_fence() {
     standby.reads(|it| it.leader = replica().locked().cluster.leader);
     assert!(standby.view.leader_lease.vanished().is_some());
 }
+
+#[test]
+fn a_reading_from_before_an_outage_does_not_prove_an_expiry() {
+    for is_read_again in [false, true] {
+        let mut standby = Standby::with_remaining(2);
+        let since = standby.after_ms(1000).now.mono;
+        standby.decide();
+        standby
+            .view
+            .apply(Observation::DcsLost { since }, standby.now);
+        if is_read_again {
+            standby.lease_read(1);
+        }
+        standby.after_ms(1400).reads(lease_ends);
+        assert_eq!(standby.awaits_fence(), !is_read_again);
+    }
+}
