@@ -106,7 +106,10 @@ impl Evidence {
             Observation::Cluster { cluster, read_at } if *read_at >= self.read_at => {
                 self.cluster_read(cluster, *read_at, me, now);
             }
-            Observation::DcsLost { .. } => self.dcs_is_lost = true,
+            Observation::DcsLost { .. } => {
+                self.dcs_is_lost = true;
+                self.lock.dcs_lost();
+            }
             Observation::LeaseRenewed {
                 grant,
                 leader_proven,

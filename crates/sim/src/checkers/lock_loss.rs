@@ -29,6 +29,8 @@ pub struct LockEvidence {
     lasts_until: Option<Instant>,
     /// When the last reading was requested.
     read_at: Instant,
+    /// The agent lost the DCS between the last reading and the end of the lock.
+    has_lost_dcs: bool,
     /// When the agent found the lock free.
     vanished_at: Option<Instant>,
     /// The keys have since shown that the holder accepts no writes.
@@ -49,9 +51,14 @@ impl LockEvidence {
         };
     }
 
+    pub fn dcs_lost(&mut self) {
+        self.has_lost_dcs |= self.vanished_at.is_none();
+    }
+
     pub fn lease_read(&mut self, requested_at: Instant, remaining: Duration) {
         if self.holder.is_some() && self.vanished_at.is_none() {
             (self.read_at, self.lasts_until) = (requested_at, Some(requested_at + remaining));
+            self.has_lost_dcs = false;
         }
     }
 
@@ -125,7 +132,8 @@ impl LockEvidence {
     fn missed_expiry(&self) -> bool {
         let times = self.vanished_at.zip(self.lasts_until);
         times.is_some_and(|(at, until)| {
-            until <= at + CLOCK_TOLERANCE && self.read_at + READING_MAX_AGE < at
+            until <= at + CLOCK_TOLERANCE
+                && (self.has_lost_dcs || self.read_at + READING_MAX_AGE < at)
         })
     }
 }
