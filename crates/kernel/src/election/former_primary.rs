@@ -112,6 +112,13 @@ fn has_no_primary(view: &View, cluster: &Cluster) -> bool {
     }
     let mut known = dcs_rollback::members(cluster);
     known.extend(view.peers.last_seen().map(|(name, _)| name.into()));
+    let publisher = cluster.status.published_by.iter().map(|(name, _)| name);
+    let registered = cluster.listed_members(&view.settings).into_iter().flatten();
+    known.extend(
+        publisher
+            .chain(registered.map(|(name, _)| name))
+            .map(SyncName::from),
+    );
     let has_stopped_owner =
         |slot: &String| *slot == view.me.slot_name() || stopped().any(|it| it.slot_name() == *slot);
     let has_no_data = |name: &SyncName| {

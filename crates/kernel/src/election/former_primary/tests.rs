@@ -440,3 +440,23 @@ fn a_reading_from_before_an_outage_does_not_prove_an_expiry() {
         assert_eq!(standby.awaits_fence(), !is_read_again);
     }
 }
+
+#[test]
+fn a_member_that_only_the_status_or_failsafe_key_names_may_be_the_primary() {
+    let waits = |change: fn(&mut Cluster)| {
+        let case = replica()
+            .with_server(|it| it.streaming = false)
+            .with_view(|it| it.settings.failsafe_mode = true)
+            .with_cluster(lease_ends)
+            .with_cluster(|it| it.timeline_reserved = Some(Timeline(2)));
+        let standby = Standby::of(case.with_cluster(change));
+        standby.view.former_fence_deadline().is_some()
+    };
+    assert!(!waits(|_| {}));
+    assert!(waits(
+        |it| it.status.published_by = Some(("b".into(), Timeline(1)))
+    ));
+    assert!(waits(
+        |it| it.failsafe = Some([("b".into(), String::new())].into())
+    ));
+}
