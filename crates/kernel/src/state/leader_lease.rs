@@ -225,11 +225,12 @@ impl LeaderLease {
     }
 }
 
-/// Another member whose key shows a primary that no promotion has replaced.
+/// Another member whose key shows a primary or a standby leader that no promotion has replaced.
 fn apparent_primary(cluster: &Cluster, me: &MemberName) -> Option<(MemberName, LeaseId)> {
     let is_latest = |timeline| Some(timeline) >= cluster.latest_timeline();
     let primary = cluster.other_members(me).find(|Member { doc, .. }| {
-        let is_primary = matches!(doc.role, Some(Role::Primary | Role::Promoted));
+        let is_primary = matches!(doc.role, Some(Role::Primary | Role::Promoted))
+            || (doc.role == Some(Role::StandbyLeader) && doc.may_be_leader);
         is_primary && !doc.is_down() && doc.timeline.is_none_or(is_latest)
     })?;
     Some((primary.name.clone(), primary.lease?))

@@ -460,3 +460,19 @@ fn a_member_that_only_the_status_or_failsafe_key_names_may_be_the_primary() {
         |it| it.failsafe = Some([("b".into(), String::new())].into())
     ));
 }
+
+#[test]
+fn a_restarted_standby_waits_for_a_standby_leader_whose_key_has_outlived_the_lock() {
+    let case = replica().unlocked().with_member("b", |it| {
+        (it.role, it.may_be_leader) = (Some(Role::StandbyLeader), true)
+    });
+    let mut standby = Standby::of(case.with_view(|it| {
+        it.settings.standby_cluster = Some(StandbyCluster {
+            host: None,
+            port: 5432,
+        })
+    }));
+    assert!(standby.view.former_fence_deadline().is_some());
+    standby.reads(|it| leaders_key(it).doc.may_be_leader = false);
+    assert!(standby.view.former_fence_deadline().is_none());
+}
