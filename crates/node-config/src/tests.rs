@@ -920,7 +920,10 @@ fn webhooks_and_headers_are_read() {
             "{url: 'https://x/', cacert: [a]}",
             "events.webhooks[0].cacert",
         ),
-        ("{url: 'http://user:webhook-password@x/'}", "events.webhooks[0].url"),
+        (
+            "{url: 'http://user:webhook-password@x/'}",
+            "events.webhooks[0].url",
+        ),
         ("{types: [leader]}", "events.webhooks[0].url"),
         (
             "{url: 'http://x/', types: [Leader]}",

@@ -132,7 +132,8 @@ impl Finder<'_> {
                 let source = self.cluster.members.get(&from.into());
                 // The member does not move to a source that is stuck on an older timeline.
                 let is_behind = |it: &Member| {
-                    it.doc.timeline.is_some() && it.doc.timeline < member.doc.timeline
+                    it.doc.timeline.is_some()
+                        && it.doc.timeline < member.doc.timeline.max(self.timeline)
                 };
                 self.is_default_upstream
                     && source.is_none_or(|it| !can_cascade(it) || is_behind(it))

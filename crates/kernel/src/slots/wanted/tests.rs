@@ -311,3 +311,14 @@ fn a_primary_whose_leader_key_is_missing_keeps_its_logical_slots() {
     let case = tagged(case, "c", |tags| tags.nostream = true);
     assert!(of(case).slots.contains_key("cdc"));
 }
+
+#[test]
+fn the_leader_keeps_the_slot_of_a_member_whose_source_is_on_an_older_timeline() {
+    for (leaders, slots) in [(1, "b"), (2, "b c")] {
+        let case = at_once(cascading(primary()))
+            .with_server(|it| it.timeline = Some(Timeline(leaders)))
+            .with_member("b", |doc| doc.timeline = Some(Timeline(1)))
+            .with_member("c", |doc| doc.timeline = Some(Timeline(1)));
+        assert_eq!(names(case), slots);
+    }
+}
