@@ -84,6 +84,10 @@ impl Endpoints {
     pub fn contains(&self, endpoint: &Endpoint) -> bool {
         self.0.borrow().all().any(|known| **known == *endpoint)
     }
+    /// Whether the list has been replaced since this endpoint was chosen, even by one that has it.
+    pub fn is_outdated(&self, endpoint: &Rc<Endpoint>) -> bool {
+        !self.0.borrow().all().any(|it| Rc::ptr_eq(it, endpoint))
+    }
     /// Moves the endpoint to the front. `member` is the ID of the responding DCS member, or 0.
     pub fn mark_responded(&self, endpoint: &Rc<Endpoint>, member: u64) {
         let mut state = self.0.borrow_mut();

@@ -280,7 +280,10 @@ impl Api {
         let chunks: Chunks = Box::pin(chunks);
         if status.is_success() {
             self.accepted.set(true);
-            self.transport.endpoints.mark_responded(at, 0);
+            // A late response must not move the Service ahead of the discovered API servers.
+            if !self.transport.endpoints.is_outdated(at) {
+                self.transport.endpoints.mark_responded(at, 0);
+            }
             return Ok((server_time(&headers), chunks));
         }
         let body = read_body(at, chunks).await?;

@@ -5,6 +5,7 @@ use crate::common::scripted::{Received, Scripted};
 use crate::common::*;
 use pgherd_dcs::WatchEnded;
 use pgherd_dcs::kubernetes::ApiServer;
+use pgherd_testkit::eventually::eventually_blocking;
 use pgherd_types::{DcsError, DcsWrite, LeaseId, MemberDoc, RevisionGuard};
 use serde_json::{Value, json};
 use std::sync::Mutex;
@@ -232,7 +233,14 @@ async fn a_watch_that_misses_a_change_is_broken() {
 async fn bypass_api_service_uses_the_addresses_of_the_service() {
     let direct = Scripted::start(|request| list(request, 7, &[]));
     let port: u16 = direct.url.rsplit_once(':').unwrap().1.parse().unwrap();
+    static IS_BYPASSED: AtomicBool = AtomicBool::new(false);
     let service = Scripted::start(move |request| {
+        // The watch begins before the discovery, and gets its response afterwards.
+        if request.path.contains("watch=true") {
+            eventually_blocking(PATIENCE, "the discovery", || {
+                IS_BYPASSED.load(Ordering::Relaxed).then_some(())
+            });
+        }
         if request.path != "/api/v1/namespaces/default/endpoints/kubernetes" {
             return list(request, 7, &[]);
         }
@@ -245,11 +253,20 @@ async fn bypass_api_service_uses_the_addresses_of_the_service() {
         ..server(&service.url)
     };
     let a = open("a", server, objects("db", "configmaps"));
-    eventually(PATIENCE, "a direct request", async || {
-        reading(&a).await;
-        direct.asked().pop()
-    })
-    .await;
+    let index = reading(&a).await.cluster.index;
+    let discovery = async {
+        eventually(PATIENCE, "a direct request", async || {
+            reading(&a).await;
+            direct.asked().pop()
+        })
+        .await;
+        IS_BYPASSED.store(true, Ordering::Relaxed);
+    };
+    let (watch, ()) = futures_util::future::join(a.watch(Some(index), soon()), discovery).await;
+    assert!(watch.is_ok());
+    let requests = direct.asked().len();
+    reading(&a).await;
+    assert!(direct.asked().len() > requests, "the Service is used again");
 }
 
 #[test]
