@@ -7,8 +7,8 @@ use pgherd_testkit::patroni_strings;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// How far ahead operations are scheduled, in seconds.
-pub const AHEAD_S: i64 = 3;
+/// How far ahead operations are scheduled, in seconds. The command must reach the agent before then.
+pub const AHEAD_S: i64 = 8;
 
 /// The UTC timestamp this many seconds from now.
 pub fn at(seconds: i64) -> String {
