@@ -356,7 +356,7 @@ pub enum Reason {
     #[strum(serialize = "StandingStill")]
     ReplicationSuspended { leader: MemberName },
     /// This standby is changing `primary_conninfo` or other recovery parameters.
-    ChangingUpstream { leader: MemberName },
+    ChangingUpstream { to: MemberName },
     /// The member named by `replicatefrom` lacks required WAL, so this standby temporarily
     /// replicates from the leader.
     UpstreamLacksWal {

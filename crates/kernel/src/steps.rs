@@ -75,9 +75,9 @@ pub fn set_upstream(
 
 /// Makes the running standby replicate the leader's WAL from this upstream.
 pub fn follow_leader(view: &View, now: Instant, upstream: Upstream) -> Verdict {
-    let leader = view.leader_key().map(|key| key.name.clone());
-    let leader = leader.unwrap_or_default();
-    let reason = Reason::ChangingUpstream { leader };
+    let reason = Reason::ChangingUpstream {
+        to: upstream.member.clone(),
+    };
     set_upstream(view, now, Some(upstream), reason)
 }
 

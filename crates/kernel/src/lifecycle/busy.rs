@@ -98,7 +98,7 @@ fn starting_with_wrong_upstream(
         .cluster
         .get()
         .filter(|_| !running.cancelled && !view.settings.pause)?;
-    upstream::wanted(view, cluster).filter(|wanted| upstream.as_ref() != Some(wanted))?;
+    let wanted = upstream::wanted(view, cluster).filter(|it| upstream.as_ref() != Some(it))?;
     let at = running.since + EXPECTED_START_TIME;
     if now < at {
         let reason = Reason::OperationInProgress {
@@ -107,9 +107,7 @@ fn starting_with_wrong_upstream(
         };
         return Some(Verdict::hold_until(reason, at));
     }
-    let reason = Reason::ChangingUpstream {
-        leader: cluster.leader.as_ref()?.name.clone(),
-    };
+    let reason = Reason::ChangingUpstream { to: wanted.member };
     Some(Verdict::act(Action::Cancel(running.id), reason))
 }
 

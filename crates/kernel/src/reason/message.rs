@@ -648,8 +648,8 @@ impl Reason {
                 "the leader {leader} is unresponsive or has resigned; suspending replication from \
                  it so that another member can be promoted"
             ),
-            Self::ChangingUpstream { leader } => {
-                err!("changing primary_conninfo to follow {leader}")
+            Self::ChangingUpstream { to } => {
+                err!("changing primary_conninfo to follow {to}")
             }
             Self::UpstreamLacksWal { upstream, leader } => err!(
                 "{upstream} does not have the WAL that this standby needs; replicating from \
