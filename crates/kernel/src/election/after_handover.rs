@@ -12,7 +12,9 @@ use crate::steps::acquire_once;
 use crate::verdict::Verdict;
 use crate::{Reason, View};
 use core::time::Duration;
-use pgherd_types::{Cluster, FailoverKey, Instant, RunningServer, Timeline};
+use pgherd_types::{
+    Cluster, FailoverKey, Instant, MemberName, PeerReport, PeerResponse, RunningServer, Timeline,
+};
 
 /// How long the other members defer to the candidate before they hold a normal election.
 const CANDIDATE_HEAD_START: Duration = Duration::from_millis(300);
@@ -48,6 +50,39 @@ pub fn to_candidate(
     skips_election.then(|| acquire_once(view, now, Reason::Acquiring))
 }
 
+/// In a standby cluster WAL keeps arriving during a switchover, so the latest sample would win.
+/// All members that have reached the former leader's position therefore count as equally advanced.
+/// That leader must respond, because a failed one may have published its position long ago.
+pub(super) fn equalize_standby_positions(
+    cluster: &Cluster,
+    running: &RunningServer,
+    request: Option<&FailoverKey>,
+    reports: &mut [PeerReport],
+    me: &MemberName,
+) {
+    let published = cluster.status.optime;
+    let responds = |name: &MemberName| {
+        let mut reports = reports.iter().filter(|it| it.name == *name);
+        name == me || reports.any(|it| matches!(it.response, PeerResponse::Status(_)))
+    };
+    let is_switchover = request.is_some_and(|it| it.leader.as_ref().is_some_and(responds));
+    let Some(ours) = running
+        .position()
+        .filter(|it| is_switchover && *it >= published)
+    else {
+        return;
+    };
+    for report in reports {
+        if let PeerResponse::Status(peer) = &mut report.response
+            && peer.timeline == running.timeline
+            && !peer.position.is_zero()
+            && peer.position >= published
+        {
+            peer.position = ours;
+        }
+    }
+}
+
 impl View {
     /// Every pgherd leader reserves a timeline before its promotion. Patroni members do not, and a
     /// restored DCS may lack the reservation.
@@ -75,7 +110,9 @@ fn has_all_wal(
 #[cfg(test)]
 mod tests {
     use crate::testing::*;
-    use pgherd_types::{Cluster, FailoverKey, Instant, Lsn, Revision, RunningServer, Timeline};
+    use pgherd_types::{
+        Cluster, FailoverKey, Instant, Lsn, Revision, Role, RunningServer, StandbyCluster, Timeline,
+    };
 
     /// `b` shut down for a switchover to `candidate`, and released the lock just after this node's
     /// last health check.
@@ -148,6 +185,29 @@ mod tests {
             let (_, decision) = case.decide();
             assert_eq!(name_of(&decision.role), "Probe", "{what}");
         }
+    }
+
+    #[test]
+    fn wal_from_the_remote_primary_does_not_decide_a_switchover() {
+        let standby_cluster = |candidate, theirs| {
+            let source = StandbyCluster {
+                host: None,
+                port: 5432,
+            };
+            handed_over_to(candidate)
+                .with_view(|v| v.settings.standby_cluster = Some(source))
+                .with_cluster(|c| (c.status.ended_on, c.status.optime) = (None, Lsn(900)))
+                .with_member("b", |doc| doc.role = Some(Role::Replica))
+                .peers(vec![("b", responded(theirs)), ("c", responded(theirs))])
+        };
+        check(standby_cluster("a", 1100), "Acquire", "Acquiring");
+        check(standby_cluster("c", 950), "Hold", "CandidateGoesFirst");
+        check(standby_cluster("c", 899), "Acquire", "Acquiring");
+        let lagging = standby_cluster("a", 1100).with_cluster(|c| c.status.optime = Lsn(1001));
+        check(lagging, "Hold", "PeerAhead");
+        let failed =
+            standby_cluster("a", 1100).peers(vec![("b", silent()), ("c", responded(1100))]);
+        check(failed, "Hold", "PeerAhead");
     }
 
     #[test]

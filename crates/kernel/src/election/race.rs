@@ -202,6 +202,15 @@ impl Election<'_> {
         reports
             .to_mut()
             .retain(|report| report.name != self.view.me.name);
+        if self.view.settings.standby_cluster.is_some() {
+            after_handover::equalize_standby_positions(
+                self.cluster,
+                self.running,
+                self.request,
+                reports.to_mut(),
+                &self.view.me.name,
+            );
+        }
         let stale_before = if requires_fresh {
             self.lost_at
         } else {
