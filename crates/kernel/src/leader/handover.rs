@@ -128,8 +128,8 @@ fn await_successor(
 /// server stopped. A later operation, such as a check of the other site, must not restart the wait.
 fn stopped_at(view: &View, now: Instant) -> Instant {
     let stop = (view.ended.as_ref()).filter(|it| matches!(it.operation, Operation::Stop { .. }));
-    let archiving_since = view.server.since(TimedState::Archiving);
-    archiving_since
+    view.server
+        .shutdown_checkpoint_at()
         .or(stop.map(|it| it.at))
         .or(view.server.since(TimedState::Stopped))
         .unwrap_or(now)

@@ -49,6 +49,8 @@ pub enum ServedAs {
 #[derive(Clone, Debug, Default)]
 pub struct ServerHistory {
     condition: Option<(TimedState, Instant)>,
+    /// When the archiving began that preceded the server's exit.
+    archived_since: Option<Instant>,
     /// `None` once the server is seen to have exited.
     served_as: Option<ServedAs>,
     has_crashed: bool,
@@ -69,6 +71,11 @@ impl ServerHistory {
     pub fn since(&self, condition: TimedState) -> Option<Instant> {
         let (current, since) = self.condition?;
         (current == condition).then_some(since)
+    }
+
+    /// When a server that is archiving, or has exited since, was first seen archiving.
+    pub fn shutdown_checkpoint_at(&self) -> Option<Instant> {
+        self.since(TimedState::Archiving).or(self.archived_since)
     }
 
     /// PostgreSQL exited unexpectedly and has not served since.
@@ -157,6 +164,8 @@ impl ServerHistory {
             Some(it) => it.sync.waits_for_standbys() && it.sync.local_commits.is_empty(),
             None => self.commits_wait && !state.crashed_with_local_commits,
         };
+        let is_down = matches!(state.server, Server::Stopping | Server::Stopped);
+        self.archived_since = self.shutdown_checkpoint_at().filter(|_| is_down);
         match TimedState::of(&state.server, operation_runs) {
             Some(condition) if self.since(condition).is_some() => {}
             Some(condition) => self.entered(condition, state.observed_at),

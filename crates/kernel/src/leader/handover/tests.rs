@@ -408,6 +408,19 @@ fn the_leader_remains_if_no_member_has_the_shutdown_checkpoint() {
 }
 
 #[test]
+fn the_end_of_archiving_does_not_restart_the_wait_for_a_successor() {
+    let case = handing_over(primary())
+        .peers(vec![("b", silent()), ("c", responded(999))])
+        .with_cluster(|c| c.failover = None);
+    let stopped = case.postgres.clone();
+    let (mut view, now) = case.build();
+    view.server
+        .entered(TimedState::Archiving, now.mono.minus(SUCCESSOR_TIMEOUT));
+    view.server.observed(&stopped, false);
+    assert_eq!(name_of(&decide(&view, now).role), "Start StartPrimary");
+}
+
+#[test]
 fn a_check_of_the_other_site_does_not_restart_the_wait_for_a_successor() {
     let (mut view, now) = handing_over(primary())
         .peers(vec![("b", silent()), ("c", responded(999))])
