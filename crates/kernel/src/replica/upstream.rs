@@ -99,6 +99,14 @@ mod tests {
     }
 
     #[test]
+    fn a_source_whose_service_is_stopping_is_left() {
+        let case = with_source(Role::Replica, Some(2))
+            .with_server(|server| server.upstream = Some(("c".into(), 5432)))
+            .with_member("c", |doc| doc.shutting_down = true);
+        assert_eq!(upstream_of(case), "b");
+    }
+
+    #[test]
     fn a_connection_to_a_standby_is_kept_unless_that_member_was_the_leader() {
         let attached = || {
             let case = with_source(Role::Replica, None);

@@ -7,12 +7,12 @@ use pgherd_types::{
     SlotKind, Tags,
 };
 
-/// Is this member a standby that others can stream from, now or after a restart? One that stays
-/// stopped because of a problem, such as a diverged timeline, is not.
+/// Is this member a standby that others can stream from, now or after a restart? One whose
+/// service is stopping is not, nor one that stays stopped because of a problem such as divergence.
 pub(crate) fn can_cascade(source: &Member) -> bool {
     let doc = &source.doc;
     let stays_stopped = doc.state == ServerPhase::Stopped.as_str() && doc.trouble.is_some();
-    doc.role == Some(Role::Replica) && !stays_stopped && !doc.has_foreign_data
+    doc.role == Some(Role::Replica) && !stays_stopped && !doc.shutting_down && !doc.has_foreign_data
 }
 
 /// The members between this one and the leader, nearest first; `None` if the chain is broken by

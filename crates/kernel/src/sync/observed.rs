@@ -188,6 +188,9 @@ impl View {
                 None if now < seen_at + self.settings.ttl => Presence::SeenRecently,
                 None => Presence::Gone,
             };
+            // A cascading standby leaves a source that is stopping, and can then replace it.
+            let source = tags.replicatefrom.as_deref();
+            let source = source.filter(|it| !self.peers.has_left(&(*it).into()));
             let it = SyncMember {
                 presence,
                 nosync: tags.nosync,
@@ -195,7 +198,7 @@ impl View {
                     || doc.is_some_and(|doc| doc.ineligible.is_some() || doc.yields_sync)
                     || cluster.is_some_and(|it| it.prefers_another_host(name)),
                 sync_priority: tags.sync_rank(),
-                replicate_from: tags.replicatefrom.as_deref().map(SyncName::from),
+                replicate_from: source.map(SyncName::from),
                 site: self.peers.site(name).map(Into::into),
             };
             (sync_name, it)
