@@ -6,8 +6,8 @@ use crate::state::view::View;
 use core::time::Duration;
 use pgherd_types::{
     Cluster, FailoverCause, FailoverKey, FailoverSummary, HandoverKind, Instant, LeaderKey,
-    LeaderLoss, Lsn, Member, MemberName, Now, Role, RunningServer, Schedule, SyncMode, SyncName,
-    SyncNames, Timeline, WalLoss, millis,
+    LeaderLoss, Lsn, Member, MemberName, Now, PeerResponse, Role, RunningServer, Schedule,
+    SyncMode, SyncName, SyncNames, Timeline, WalLoss, millis,
 };
 
 /// What the probes of an early failover have shown about the leader.
@@ -159,7 +159,7 @@ impl View {
             self.leader_change.outage = None;
         } else if server.in_recovery {
             self.leader_change.elected_at.get_or_insert(now.mono);
-            self.leader_change.expected_standbys = expected_standbys(self, cluster);
+            self.leader_change.expected_standbys = expected_standbys(self, cluster, now.mono);
         } else if let Some(timeline) = server.timeline {
             let outage = self.leader_change.outage.take();
             if let Some(elected_at) = self.leader_change.elected_at.take() {
@@ -172,14 +172,24 @@ impl View {
 }
 
 /// The key of a failed member remains for up to `ttl`, so after a failure of the leader only a
-/// response shows who is alive. After a switchover, the former primary is about to restart.
-fn expected_standbys(view: &View, cluster: &Cluster) -> SyncNames {
+/// response shows who is alive. After a switchover, the former primary is about to restart. A
+/// DCS outage can expire the keys of healthy standbys although the leader lock survives it.
+fn expected_standbys(view: &View, cluster: &Cluster, now: Instant) -> SyncNames {
+    let round = view.peers.round();
+    let round = round.filter(|it| now < it.requested_at + view.settings.ttl);
+    let has_responded = |name: &MemberName| {
+        let mut reports = round.iter().flat_map(|it| &it.reports);
+        reports.any(|it| it.name == *name && matches!(it.response, PeerResponse::Status(_)))
+    };
     let change = &view.leader_change;
     let loss = change.outage.as_ref().map(|outage| &outage.loss);
     let is_alive = |name: &MemberName| match loss {
         Some(loss) if !loss.cause.is_planned() => change.survivors.contains(name),
         Some(loss) if loss.leader == *name => true,
-        _ => cluster.doc_of(name).is_some_and(|it| it.is_operational()),
+        _ => match cluster.doc_of(name) {
+            Some(doc) => doc.is_operational(),
+            None => has_responded(name),
+        },
     };
     let streams = |name: &SyncName| view.sync.tags.get(name).is_some_and(|it| !it.nostream);
     let names = view.peers.last_seen().map(|(name, _)| name);

@@ -1,6 +1,6 @@
 //! Standby `a` observes the loss of the leader `b` and is promoted.
 
-use crate::testing::{LEASE, replica, server};
+use crate::testing::{LEASE, replica, responded, server, silent};
 use crate::{Observation, Reason, View, decide};
 use pgherd_types::*;
 use std::sync::Arc;
@@ -375,4 +375,15 @@ fn a_promotion_after_a_handover_waits_briefly_for_the_position_of_a_standby() {
             .awaits_caught_up_standby(&standby.cluster, running);
         assert_eq!(until.is_some(), waits);
     }
+}
+
+#[test]
+fn a_responding_standby_is_expected_although_its_member_key_has_expired() {
+    let responses = vec![("b", responded(1000)), ("c", silent())];
+    let case = replica().locked().peers(responses);
+    let mut cluster = case.cluster.clone();
+    let (mut view, now) = case.build();
+    cluster.members.retain(|name, _| name.as_str() == "a");
+    view.read(Arc::new(cluster), now);
+    assert_eq!(view.leader_change.expected_standbys, ["b".into()].into());
 }
