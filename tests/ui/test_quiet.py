@@ -40,6 +40,8 @@ def test_a_healthy_cluster_is_quiet(cluster, scratch_dir, pytestconfig):
 
     def settle():
         cluster.wait_healthy()
+        # A rolling restart checks the member keys, whose updates are rate-limited.
+        wait_until("running members in the DCS", lambda: all(cluster.json_key(f"members/{it.name}").get("state") == "running" for it in cluster.nodes))
         return wait_until("the status is OK", lambda: "recoverable from" in run("status") and cluster.synchronous_standbys(), 120, 1)
 
     def switch_over():
