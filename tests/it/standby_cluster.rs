@@ -173,6 +173,20 @@ fn a_standby_cluster_follows_survives_its_leader_and_swaps_roles_with_the_primar
 }
 
 #[test]
+fn a_switchover_elects_its_candidate_while_wal_arrives() {
+    let (near, far, mut leader) = pair(1);
+    let _writer = near.write();
+    for _ in 0..5 {
+        let (former, candidate) = (&far.nodes[leader], &far.nodes[1 - leader]);
+        let request = json!({"leader": former.name, "candidate": candidate.name});
+        let (code, text) = switch_over(&far, leader, &request);
+        assert_eq!(code, 200, "{text}");
+        assert_eq!(leader_key(&far).text(), candidate.name);
+        leader = 1 - leader;
+    }
+}
+
+#[test]
 fn wal_that_the_upstream_cluster_lost_is_rewound() {
     let (mut near, far, leader) = pair(2);
     enable_rewind(&far);

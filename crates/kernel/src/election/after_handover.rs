@@ -7,13 +7,15 @@
 //! removed by the next leader. A leader that crashed may have written more WAL than `status` shows,
 //! so in that case `status` has no end marker.
 
+use crate::election::ranking::recent_candidacy;
 use crate::eligibility::synchronous;
 use crate::steps::acquire_once;
 use crate::verdict::Verdict;
 use crate::{Reason, View};
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, FailoverKey, Instant, MemberName, PeerReport, PeerResponse, RunningServer, Timeline,
+    Candidacy, Cluster, FailoverKey, Instant, MemberName, PeerReport, PeerResponse, RunningServer,
+    Timeline,
 };
 
 /// How long the other members defer to the candidate before they hold a normal election.
@@ -50,25 +52,23 @@ pub fn to_candidate(
     skips_election.then(|| acquire_once(view, now, Reason::Acquiring))
 }
 
-/// In a standby cluster WAL keeps arriving during a switchover, so the latest sample would win.
-/// All members that have reached the former leader's position therefore count as equally advanced.
-/// That leader must respond, because a failed one may have published its position long ago.
+/// In a standby cluster WAL keeps arriving during a switchover, so the latest sample would win. A
+/// member that has reached the former leader's position therefore counts as equally advanced as all
+/// others that have reached it or are still streaming.
 pub(super) fn equalize_standby_positions(
+    view: &View,
     cluster: &Cluster,
     running: &RunningServer,
     request: Option<&FailoverKey>,
     reports: &mut [PeerReport],
-    me: &MemberName,
+    now: Instant,
 ) {
     let published = cluster.status.optime;
-    let responds = |name: &MemberName| {
-        let mut reports = reports.iter().filter(|it| it.name == *name);
-        name == me || reports.any(|it| matches!(it.response, PeerResponse::Status(_)))
-    };
-    let is_switchover = request.is_some_and(|it| it.leader.as_ref().is_some_and(responds));
+    let former_leader = request.and_then(|it| it.leader.as_ref());
+    let was_handed_over = former_leader.is_some_and(|it| has_stepped_down(view, it, reports, now));
     let Some(ours) = running
         .position()
-        .filter(|it| is_switchover && *it >= published)
+        .filter(|it| was_handed_over && *it >= published)
     else {
         return;
     };
@@ -76,11 +76,23 @@ pub(super) fn equalize_standby_positions(
         if let PeerResponse::Status(peer) = &mut report.response
             && peer.timeline == running.timeline
             && !peer.position.is_zero()
-            && peer.position >= published
+            && (peer.position >= published || peer.streams == Some(true))
         {
             peer.position = ours;
         }
     }
+}
+
+/// A leader that has failed instead may have published its position long ago. Neither its restarted
+/// agent nor its member key reports this candidacy.
+fn has_stepped_down(view: &View, name: &MemberName, reports: &[PeerReport], now: Instant) -> bool {
+    if *name == view.me.name {
+        return recent_candidacy(view, now) == Candidacy::SteppedDown;
+    }
+    reports.iter().any(|report| match &report.response {
+        PeerResponse::Status(it) => report.name == *name && it.candidacy == Candidacy::SteppedDown,
+        PeerResponse::Silent(_) | PeerResponse::Unreadable(_) => false,
+    })
 }
 
 impl View {
@@ -111,7 +123,8 @@ fn has_all_wal(
 mod tests {
     use crate::testing::*;
     use pgherd_types::{
-        Cluster, FailoverKey, Instant, Lsn, Revision, Role, RunningServer, StandbyCluster, Timeline,
+        Candidacy, Cluster, FailoverKey, Instant, Lsn, PeerResponse, PeerStatus, Revision, Role,
+        RunningServer, StandbyCluster, Timeline,
     };
 
     /// `b` shut down for a switchover to `candidate`, and released the lock just after this node's
@@ -187,27 +200,57 @@ mod tests {
         }
     }
 
+    /// The standby leader `b` has published 900, and the switchover request names `candidate`.
+    fn standby_cluster(candidate: &str, b: PeerResponse, c: PeerResponse) -> Case {
+        let source = StandbyCluster {
+            host: None,
+            port: 5432,
+        };
+        handed_over_to(candidate)
+            .with_view(|v| v.settings.standby_cluster = Some(source))
+            .with_cluster(|c| (c.status.ended_on, c.status.optime) = (None, Lsn(900)))
+            .with_member("b", |doc| doc.role = Some(Role::Replica))
+            .peers(vec![("b", b), ("c", c)])
+    }
+
+    fn stepped_down(position: u64) -> PeerResponse {
+        PeerResponse::Status(PeerStatus {
+            candidacy: Candidacy::SteppedDown,
+            ..said(position)
+        })
+    }
+
     #[test]
     fn wal_from_the_remote_primary_does_not_decide_a_switchover() {
-        let standby_cluster = |candidate, theirs| {
-            let source = StandbyCluster {
-                host: None,
-                port: 5432,
-            };
-            handed_over_to(candidate)
-                .with_view(|v| v.settings.standby_cluster = Some(source))
-                .with_cluster(|c| (c.status.ended_on, c.status.optime) = (None, Lsn(900)))
-                .with_member("b", |doc| doc.role = Some(Role::Replica))
-                .peers(vec![("b", responded(theirs)), ("c", responded(theirs))])
-        };
-        check(standby_cluster("a", 1100), "Acquire", "Acquiring");
-        check(standby_cluster("c", 950), "Hold", "CandidateGoesFirst");
-        check(standby_cluster("c", 899), "Acquire", "Acquiring");
-        let lagging = standby_cluster("a", 1100).with_cluster(|c| c.status.optime = Lsn(1001));
+        let case = |candidate, at| standby_cluster(candidate, stepped_down(at), responded(at));
+        check(case("a", 1100), "Acquire", "Acquiring");
+        check(case("c", 950), "Hold", "CandidateGoesFirst");
+        let lagging = case("a", 1100).with_cluster(|c| c.status.optime = Lsn(1001));
         check(lagging, "Hold", "PeerAhead");
-        let failed =
-            standby_cluster("a", 1100).peers(vec![("b", silent()), ("c", responded(1100))]);
-        check(failed, "Hold", "PeerAhead");
+    }
+
+    #[test]
+    fn a_candidate_that_lacks_the_standby_leaders_wal_is_awaited_only_while_it_streams() {
+        let case = |streams| {
+            let lagging = PeerStatus {
+                streams: Some(streams),
+                ..said(899)
+            };
+            standby_cluster("c", stepped_down(950), PeerResponse::Status(lagging))
+        };
+        check(case(true), "Hold", "CandidateGoesFirst");
+        check(case(false), "Acquire", "Acquiring");
+        let lost_at = Instant::from_millis(56_000);
+        let expired = case(true).with_view(|v| v.history.election_begins(lost_at));
+        check(expired, "Acquire", "Acquiring");
+    }
+
+    #[test]
+    fn a_standby_leader_that_failed_during_a_switchover_request_has_not_handed_over() {
+        for former in [silent(), responded(1100)] {
+            let case = standby_cluster("a", former, responded(1100));
+            check(case, "Hold", "PeerAhead");
+        }
     }
 
     #[test]

@@ -204,11 +204,12 @@ impl Election<'_> {
             .retain(|report| report.name != self.view.me.name);
         if self.view.settings.standby_cluster.is_some() {
             after_handover::equalize_standby_positions(
+                self.view,
                 self.cluster,
                 self.running,
                 self.request,
                 reports.to_mut(),
-                &self.view.me.name,
+                self.now,
             );
         }
         let stale_before = if requires_fresh {

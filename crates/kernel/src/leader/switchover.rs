@@ -80,9 +80,11 @@ pub fn requested(
     // Responses that predate the request cannot be compared with this node's current position.
     let requested_after = view.history.request_seen_at().unwrap_or_default();
     // The operator may have noticed a hang first, and a clean shutdown would then not complete.
-    // A consumer may have just created or dropped a slot.
-    let needs_observation =
-        key.kind() == HandoverKind::ManualFailover || view.settings.adopts_slots();
+    // A consumer may have just created or dropped a slot. A standby leader's successor must reach
+    // the observed position.
+    let needs_observation = key.kind() == HandoverKind::ManualFailover
+        || view.settings.adopts_slots()
+        || running.in_recovery;
     if needs_observation && view.postgres.when() < Some(requested_after) {
         return Some(Verdict::hold(Reason::LookingForSuccessor).after_observation());
     }

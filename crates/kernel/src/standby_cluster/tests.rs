@@ -307,6 +307,10 @@ fn a_switchover_needs_no_shutdown() {
         "HandingOver",
     );
     assert!(matches!(decision.role, Action::Release(Some(status)) if status.optime == Lsn(1000)));
+    let mut outdated = with_request(None);
+    outdated.postgres.observed_at = Instant::from_millis(55_000);
+    let decision = check(outdated, "Hold", "LookingForSuccessor");
+    assert!(decision.upkeep.observe, "the position must be current");
     check(
         with_request(Some("z")),
         "Write ClearFailover",
