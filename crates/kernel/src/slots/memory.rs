@@ -211,6 +211,11 @@ impl SlotMemory {
         self.copies.listed_at_start.clear();
     }
 
+    /// A clone or a rewind removes all slots, so the next copy does not repeat a failed attempt.
+    pub(crate) fn copies_removed(&mut self) {
+        (self.copies.last, self.copies.failed) = (None, None);
+    }
+
     /// A failed check counts as a failed attempt.
     pub(crate) fn copy_checked(&mut self, end: &OperationEnd, now: Instant) {
         if *end == OperationEnd::Done {

@@ -209,6 +209,7 @@ impl View {
             (Operation::Rewind { .. } | Operation::Clone { .. }, OperationEnd::Done) => {
                 self.lineage.divergence_resolved();
                 self.unreplicated = UnreplicatedCommits::Absent;
+                self.slots.copies_removed();
             }
             (Operation::Upgrade(step), end) => self.upgrade_step_finished(step, end, now),
             (Operation::CheckRemoteSite { .. }, OperationEnd::Done) => self.remote_site.clear(now),

@@ -219,6 +219,33 @@ fn a_slot_is_copied_again_if_lost_or_if_its_wal_was_missing_twice() {
 }
 
 #[test]
+fn a_clone_or_a_rewind_ends_the_backoff() {
+    let case = || known(alone(case()), &["one"]);
+    let from = case().cluster.leader_member().unwrap().upstream().unwrap();
+    let clone = Operation::Clone {
+        from: from.clone(),
+        replace: true,
+        basebackup_only: false,
+    };
+    for operation in [clone, Operation::Rewind { from }] {
+        let (mut view, now) = case().build();
+        view.slots.copy_started(now.mono);
+        let mut decision = decide(&view, now);
+        assert_eq!(copied(&decision), "Hold");
+        let (id, end) = (OperationId(1), OperationEnd::Done);
+        decision.role = crate::Action::Start {
+            id,
+            operation,
+            fence: None,
+        };
+        view.dispatched(&decision, now);
+        view.apply(Observation::OperationFinished { id, end }, now);
+        view.apply(Observation::Postgres(case().postgres.into()), now);
+        assert_eq!(view.slots.next_copy_at(), None);
+    }
+}
+
+#[test]
 fn every_copy_attempt_increases_the_backoff() {
     let (mut view, _) = known(alone(case()), &["one"]).decide();
     let at = |s: u64| Now {
