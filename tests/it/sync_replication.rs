@@ -471,3 +471,32 @@ fn a_frozen_replica_does_not_keep_the_former_primary_from_becoming_synchronous()
     cluster.nodes[other].thaw_node();
     assert_eq!(cluster.await_complete(), next);
 }
+
+/// The source's member key outlives the test, so only the leader can notice the failure.
+#[test]
+fn a_cascading_standby_replaces_its_frozen_source_and_returns_to_it() {
+    let mut cluster = Cluster::prepare(3, options_with(600, 1, 5));
+    cluster.nodes[2].add_section("tags:\n  replicatefrom: pg2");
+    cluster.nodes[0].start();
+    assert_eq!(cluster.await_primary(), 0);
+    cluster.nodes[1..].iter_mut().for_each(Node::start);
+    let await_cascade = || {
+        eventually(PATIENCE, "pg3 streams from pg2", || {
+            (cluster.streaming_from(1)? == ["pg3"]).then_some(())
+        });
+        await_standbys(&cluster, "pg1", &["pg2"], 0);
+    };
+    let strict = json!({"synchronous_mode": true, "synchronous_mode_strict": true});
+    switch(&cluster, strict);
+    await_cascade();
+    let writer = cluster.write();
+
+    cluster.nodes[1].freeze_node();
+    await_standbys(&cluster, "pg1", &["pg3"], 0);
+    cluster.await_acks(&writer, 20);
+
+    cluster.nodes[1].thaw_node();
+    await_cascade();
+    cluster.await_acks(&writer, 20);
+    assert_nothing_lost(&cluster, 0, &writer.stop());
+}

@@ -47,7 +47,7 @@ mod versions;
 mod waited_for;
 mod wanted;
 
-pub(crate) use chain::{can_cascade, has_upstream_standby, upstream_is_cloned};
+pub(crate) use chain::{can_cascade, direct_sources, has_upstream_standby, upstream_is_cloned};
 pub use chain::{can_sync_natively, feedback};
 pub use memory::{LeaderPositions, SlotMemory};
 pub use notes::notes;

@@ -33,7 +33,8 @@ impl Setup {
 
     /// Do primaries have to track the flush position of each standby?
     pub fn follows_standbys(&self) -> bool {
-        self.native || self.may_be_synchronous()
+        let has_cascade = self.tags.values().any(|it| it.replicatefrom.is_some());
+        self.native || has_cascade || self.may_be_synchronous()
     }
 }
 

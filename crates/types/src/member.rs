@@ -7,7 +7,7 @@ use crate::{
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use strum::IntoStaticStr;
 
@@ -208,6 +208,9 @@ pub struct MemberDoc {
     pub progress: Option<CopyProgress>,
     /// pgherd extension: how far the members that stream from this one are behind it.
     pub standbys: BTreeMap<MemberName, StandbyLag>,
+    /// pgherd extension, on the leader: the members whose cascading standbys should stream from the
+    /// leader instead, because its WAL does not reach those members.
+    pub bypassed_sources: BTreeSet<MemberName>,
     /// pgherd extension: the agent takes part in cluster operations.
     pub runs_operations: bool,
     /// The agent supports member records and the rotation of secrets.

@@ -158,6 +158,7 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
         etcd_ms: document.or_default("pgherd_etcd_ms"),
         progress: document.or_default("pgherd_progress"),
         standbys: document.or_default("pgherd_standbys"),
+        bypassed_sources: document.or_default("pgherd_bypassed_sources"),
         runs_operations: is_true("pgherd_runs_operations"),
         reads_records: is_true("pgherd_reads_records"),
         operation: document.or_default("pgherd_operation"),
@@ -314,6 +315,10 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
     put("pgherd_etcd_ms", json!(doc.etcd_ms));
     put("pgherd_progress", json!(doc.progress));
     put("pgherd_standbys", unless_empty(json!(doc.standbys)));
+    put(
+        "pgherd_bypassed_sources",
+        unless_empty(json!(doc.bypassed_sources)),
+    );
     put("pgherd_poolers", json!(doc.poolers));
     put("pgherd_runs_operations", flag(doc.runs_operations));
     put("pgherd_reads_records", flag(doc.reads_records));

@@ -41,6 +41,7 @@ fn full_member() -> MemberDoc {
         has_foreign_data: false,
         may_be_leader: false,
         yields_sync: false,
+        bypassed_sources: Default::default(),
         ineligible: None,
         commits_wait: false,
         detects_rollback: false,

@@ -45,7 +45,7 @@ pub fn wanted_upstream(view: &View, cluster: &Cluster, leader: &Member) -> Optio
 /// existing connection is kept without that, so that a failover or a restart of the source does not
 /// move it.
 fn is_standby_of(view: &View, cluster: &Cluster, source: &Member, leader: &Member) -> bool {
-    if !can_cascade(source) {
+    if !can_cascade(cluster, source) {
         return false;
     }
     let latest = match view.settings.standby_cluster {
@@ -103,6 +103,14 @@ mod tests {
         let case = with_source(Role::Replica, Some(2))
             .with_server(|server| server.upstream = Some(("c".into(), 5432)))
             .with_member("c", |doc| doc.shutting_down = true);
+        assert_eq!(upstream_of(case), "b");
+    }
+
+    #[test]
+    fn a_source_that_the_leader_bypasses_is_left() {
+        let case = with_source(Role::Replica, Some(2))
+            .with_server(|server| server.upstream = Some(("c".into(), 5432)))
+            .with_member("b", |doc| doc.bypassed_sources = ["c".into()].into());
         assert_eq!(upstream_of(case), "b");
     }
 

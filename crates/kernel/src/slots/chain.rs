@@ -8,11 +8,30 @@ use pgherd_types::{
 };
 
 /// Is this member a standby that others can stream from, now or after a restart? One whose
-/// service is stopping is not, nor one that stays stopped because of a problem such as divergence.
-pub(crate) fn can_cascade(source: &Member) -> bool {
+/// service is stopping is not, nor one that stays stopped because of a problem such as divergence,
+/// nor one that the leader's WAL does not reach.
+pub(crate) fn can_cascade(cluster: &Cluster, source: &Member) -> bool {
     let doc = &source.doc;
     let stays_stopped = doc.state == ServerPhase::Stopped.as_str() && doc.trouble.is_some();
-    doc.role == Some(Role::Replica) && !stays_stopped && !doc.shutting_down && !doc.has_foreign_data
+    let leader = cluster.leader_member();
+    let is_bypassed = leader.is_some_and(|it| it.doc.bypassed_sources.contains(&source.name));
+    doc.role == Some(Role::Replica)
+        && !(stays_stopped || is_bypassed || doc.shutting_down || doc.has_foreign_data)
+}
+
+/// The sources of cascading standbys that should themselves stream from the primary. A source
+/// without a member key is included, so that it must catch up after its return.
+pub(crate) fn direct_sources(
+    cluster: &Cluster,
+    primary: &MemberName,
+) -> impl Iterator<Item = MemberName> {
+    let is_direct = move |name: &MemberName| {
+        let chain = |it: &Member| upstream_chain(cluster, name, &it.doc.tags);
+        let source = cluster.members.get(name);
+        name != primary && source.is_none_or(|it| chain(it).is_some_and(|it| it.is_empty()))
+    };
+    let sources = cluster.other_members(primary);
+    (sources.filter_map(|it| it.replicates_from().map(MemberName::from))).filter(is_direct)
 }
 
 /// The members between this one and the leader, nearest first; `None` if the chain is broken by
@@ -251,7 +270,8 @@ mod tests {
     fn a_standby_with_foreign_data_is_no_upstream() {
         for is_foreign in [false, true] {
             let case = replica().with_member("c", |it| it.has_foreign_data = is_foreign);
-            assert_eq!(can_cascade(&case.cluster.members[&"c".into()]), !is_foreign);
+            let source = &case.cluster.members[&"c".into()];
+            assert_eq!(can_cascade(&case.cluster, source), !is_foreign);
         }
     }
 }

@@ -136,7 +136,7 @@ impl Finder<'_> {
                         && it.doc.timeline < member.doc.timeline.max(self.timeline)
                 };
                 self.is_default_upstream
-                    && source.is_none_or(|it| !can_cascade(it) || is_behind(it))
+                    && source.is_none_or(|it| !can_cascade(self.cluster, it) || is_behind(it))
             }
             None => self.is_default_upstream,
         }

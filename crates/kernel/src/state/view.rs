@@ -1,5 +1,6 @@
 //! Everything one node knows. It changes only in [`crate::transitions`].
 
+use super::bypassed_sources::BypassedSources;
 use super::cluster_history::ClusterHistory;
 use super::cluster_operation::OperationMemory;
 use super::contacts::Contacts;
@@ -238,6 +239,7 @@ pub struct View {
     pub unreplicated: UnreplicatedCommits,
     pub slots: SlotMemory,
     pub standby_lags: StandbyLags,
+    pub bypassed_sources: BypassedSources,
 
     // The machine.
     pub disks: DiskMemory,

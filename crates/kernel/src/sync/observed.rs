@@ -6,8 +6,8 @@ use crate::View;
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, Instant, Member, RunningServer, StandbyNames, SyncKey, SyncMode, SyncName, SyncNames,
-    SyncSeen, SyncSettings,
+    Cluster, Instant, Member, MemberName, RunningServer, StandbyNames, SyncKey, SyncMode, SyncName,
+    SyncNames, SyncSeen, SyncSettings,
 };
 
 /// A standby that requests its removal is released after this time even without a replacement,
@@ -176,7 +176,7 @@ impl View {
 
     fn sync_members(&self, now: Instant) -> BTreeMap<SyncName, SyncMember> {
         let cluster = self.cluster.get();
-        let member = |(name, seen_at): (&pgherd_types::MemberName, Instant)| {
+        let member = |(name, seen_at): (&MemberName, Instant)| {
             let doc = cluster
                 .and_then(|cluster| cluster.members.get(name))
                 .map(|member| &member.doc);
@@ -188,9 +188,10 @@ impl View {
                 None if now < seen_at + self.settings.ttl => Presence::SeenRecently,
                 None => Presence::Gone,
             };
-            // A cascading standby leaves a source that is stopping, and can then replace it.
-            let source = tags.replicatefrom.as_deref();
-            let source = source.filter(|it| !self.peers.has_left(&(*it).into()));
+            // A cascading standby leaves a source that is stopping or bypassed, and can replace it.
+            let source = tags.replicatefrom.as_deref().map(MemberName::from);
+            let bypassed = self.bypassed_sources.names();
+            let source = source.filter(|it| !self.peers.has_left(it) && !bypassed.contains(it));
             let it = SyncMember {
                 presence,
                 nosync: tags.nosync,
@@ -198,7 +199,7 @@ impl View {
                     || doc.is_some_and(|doc| doc.ineligible.is_some() || doc.yields_sync)
                     || cluster.is_some_and(|it| it.prefers_another_host(name)),
                 sync_priority: tags.sync_rank(),
-                replicate_from: source.map(SyncName::from),
+                replicate_from: source.as_ref().map(SyncName::from),
                 site: self.peers.site(name).map(Into::into),
             };
             (sync_name, it)

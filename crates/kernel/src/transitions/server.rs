@@ -1,6 +1,7 @@
 //! Observations of PostgreSQL and its disks, and the results of operations.
 
 use crate::lineage::lost_wal;
+use crate::slots::direct_sources;
 use crate::state::server_history::ServedAs;
 use crate::state::unreplicated::UnreplicatedCommits;
 use crate::state::view::{FinishedOperation, Seen, View};
@@ -55,6 +56,7 @@ impl View {
             .observed(&state, self.sync.commits_wait_since());
         if let Some(running) = state.running() {
             self.record_unresponsive_standbys(running, at);
+            self.record_disconnected_sources(running, at);
         }
         // An upstream standby may have been reinitialized in between, and have lost its slots.
         if let Some(pid) = state
@@ -99,6 +101,14 @@ impl View {
         if serves && self.operation.is_none() && self.leadership.handover().is_none() {
             self.operator.server_is_idle();
         }
+    }
+
+    fn record_disconnected_sources(&mut self, running: &RunningServer, at: Instant) {
+        let cluster = self.cluster.get().filter(|_| !running.in_recovery);
+        let sources = (cluster.into_iter()).flat_map(|it| direct_sources(it, &self.me.name));
+        let responsive = self.sync.responsive_standbys(running, at);
+        let disconnected = sources.filter(|name| !responsive.contains(&name.into()));
+        self.bypassed_sources.observed(disconnected, at);
     }
 
     /// One fast standby is enough to show that the network is fast.
