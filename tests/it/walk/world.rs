@@ -47,6 +47,7 @@ pub struct World {
     faults: usize,
     /// When the cluster last converged, and etcd's revision at that time.
     rested: (Instant, i64),
+    operations_since_rest: u32,
 }
 
 impl World {
@@ -80,6 +81,7 @@ impl World {
             turn: 0,
             faults: 0,
             rested,
+            operations_since_rest: 0,
         };
         rest::check(&mut world);
         world
@@ -121,6 +123,7 @@ impl World {
 
     fn begin_operation(&mut self, operation: &Operation) -> Ending {
         self.diary.note(format!("# {operation:?}"));
+        self.operations_since_rest += 1;
         operation.begin(self)
     }
 
@@ -180,11 +183,16 @@ impl World {
         std::thread::sleep(left.try_into().unwrap_or_default());
     }
 
-    /// The etcd writes per second and member since the cluster last converged.
+    /// The etcd writes per second and member since the cluster last converged. An operation causes
+    /// a burst of writes however short it is, so each counts as at least five seconds.
     pub fn writes_since_last_rest(&mut self, revision: i64) -> f64 {
         let (since, before) = std::mem::replace(&mut self.rested, (Instant::now(), revision));
+        let operations = std::mem::take(&mut self.operations_since_rest).max(2);
         (revision - before) as f64
-            / since.elapsed().as_secs_f64().max(10.0)
+            / since
+                .elapsed()
+                .as_secs_f64()
+                .max(5.0 * f64::from(operations))
             / self.members().len() as f64
     }
 
