@@ -486,10 +486,11 @@ fn a_cascading_standby_replaces_its_frozen_source_and_returns_to_it() {
         });
         await_standbys(&cluster, "pg1", &["pg2"], 0);
     };
-    let strict = json!({"synchronous_mode": true, "synchronous_mode_strict": true});
-    switch(&cluster, strict);
+    // The timeout extends the wait for the last synchronous standby, for slow machines.
+    let settings = json!({"synchronous_mode": true, "early_failover_timeout": 60});
+    switch(&cluster, settings);
     await_cascade();
-    let writer = cluster.write();
+    let (writer, mark) = (cluster.write(), cluster.nodes[0].log_mark());
 
     cluster.nodes[1].freeze_node();
     await_standbys(&cluster, "pg1", &["pg3"], 0);
@@ -499,4 +500,7 @@ fn a_cascading_standby_replaces_its_frozen_source_and_returns_to_it() {
     await_cascade();
     cluster.await_acks(&writer, 20);
     assert_nothing_lost(&cluster, 0, &writer.stop());
+    let changes = cluster.nodes[0].events_since(mark, "sync.changed");
+    let is_asynchronous = |(_, data): &(usize, Value)| data["to"]["standbys"] == json!([]);
+    assert!(!changes.iter().any(is_asynchronous), "{changes:?}");
 }

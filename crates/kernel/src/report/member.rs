@@ -107,7 +107,7 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         etcd_ms: view.network.shown_dcs_ms,
         progress: progress::of(view),
         standbys: view.standby_lags.published(),
-        bypassed_sources: view.bypassed_sources.names().clone(),
+        bypassed_sources: view.bypassed_sources.names().cloned().collect(),
         runs_operations: true,
         reads_records: true,
         operation: None,

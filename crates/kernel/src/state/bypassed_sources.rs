@@ -3,111 +3,106 @@
 //! The member key of a failed source remains for up to `ttl`, and that of a partitioned one
 //! indefinitely. Its standbys receive no WAL meanwhile, so none of them can replace it as the
 //! synchronous standby. The leader therefore lists such a source in its own member key, and those
-//! standbys stream from the leader until the source has caught up.
+//! standbys stream from the leader. If one of them has become synchronous, it returns to the source
+//! only after it has been replaced, so that commits are always replicated.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use crate::sync::StandbyRow;
+use alloc::collections::BTreeMap;
 use core::time::Duration;
-use pgherd_types::{Instant, MemberName};
+use pgherd_types::{Instant, Lsn, MemberName, SyncName};
 
 /// Enough for a source to reconnect after its restart or a promotion, and well below the time for
 /// which commits wait for the last synchronous standby.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// A source that has not replaced its standby by then is assumed to be unable to.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A member that should stream from this primary, and that other members cascade from.
+pub struct Source {
+    pub name: MemberName,
+    /// Commits wait for one of the members that should cascade from it.
+    pub is_substituted: bool,
+}
+
+#[derive(Copy, Clone, Debug)]
+enum State {
+    Disconnected { since: Instant },
+    Bypassed,
+    Returning { since: Instant },
+}
 
 #[derive(Clone, Debug, Default)]
 pub struct BypassedSources {
-    disconnected_since: BTreeMap<MemberName, Instant>,
-    names: BTreeSet<MemberName>,
+    states: BTreeMap<MemberName, State>,
+    /// The position of each unresponsive source. It has recovered only when that has changed, even
+    /// if the planner gives it more time.
+    stalled_at: BTreeMap<MemberName, Lsn>,
 }
 
 impl BypassedSources {
-    pub fn names(&self) -> &BTreeSet<MemberName> {
-        &self.names
+    pub fn names(&self) -> impl Iterator<Item = &MemberName> {
+        self.states.keys().filter(|name| self.contains(name))
     }
 
-    /// Records the sources that are not streaming, or are unresponsive, in one observation.
-    pub fn observed(&mut self, disconnected: impl Iterator<Item = MemberName>, at: Instant) {
+    pub fn contains(&self, name: &MemberName) -> bool {
+        matches!(
+            self.states.get(name),
+            Some(State::Bypassed | State::Returning { .. })
+        )
+    }
+
+    /// The source streams again, and should replace its standby as the synchronous one.
+    pub fn is_returning(&self, name: &MemberName) -> bool {
+        matches!(self.states.get(name), Some(State::Returning { .. }))
+    }
+
+    /// Records one observation of the primary and its streaming standbys.
+    pub fn observed(
+        &mut self,
+        sources: impl Iterator<Item = Source>,
+        rows: &[StandbyRow],
+        at: Instant,
+    ) {
         let before = core::mem::take(self);
-        for name in disconnected {
-            let since = before.disconnected_since.get(&name).copied().unwrap_or(at);
-            if at >= since + RECONNECT_TIMEOUT {
-                self.names.insert(name.clone());
+        for source in sources {
+            let name = SyncName::from(&source.name);
+            let own_rows = rows.iter().filter(|row| row.name == name);
+            let row = own_rows.max_by_key(|row| (row.lsn, !row.unresponsive));
+            let stalled_at = before.stalled_at.get(&source.name).copied();
+            let streams = row.is_some_and(|row| !row.unresponsive && row.lsn != stalled_at);
+            if let Some(lsn) = row.and_then(|row| row.lsn).filter(|_| !streams) {
+                self.stalled_at.insert(source.name.clone(), lsn);
             }
-            self.disconnected_since.insert(name, since);
+            let state = before.states.get(&source.name).copied();
+            let state = match streams {
+                true => connected(state, &source, at),
+                false => Some(disconnected(state, &source, at)),
+            };
+            self.states.extend(state.map(|it| (source.name, it)));
         }
+    }
+}
+
+fn connected(before: Option<State>, source: &Source, at: Instant) -> Option<State> {
+    let since = match before? {
+        State::Disconnected { .. } => return None,
+        State::Bypassed => at,
+        State::Returning { since } => since,
+    };
+    let waits = source.is_substituted && at < since + REPLACEMENT_TIMEOUT;
+    waits.then_some(State::Returning { since })
+}
+
+fn disconnected(before: Option<State>, source: &Source, at: Instant) -> State {
+    match before.unwrap_or(State::Disconnected { since: at }) {
+        State::Disconnected { since }
+            if at < since + RECONNECT_TIMEOUT && !source.is_substituted =>
+        {
+            State::Disconnected { since }
+        }
+        _ => State::Bypassed,
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use crate::Observation;
-    use crate::testing::{Case, primary, replica};
-    use pgherd_types::{Instant, Lsn, MemberName, Now, WalSender};
-
-    /// `c` cascades from `b`.
-    fn cascade(case: Case) -> Case {
-        case.with_member("c", |doc| doc.tags.replicatefrom = Some("b".into()))
-    }
-
-    fn connected(state: &str, flushed: u64) -> Case {
-        cascade(primary()).with_server(|server| {
-            server.walsenders = vec![WalSender {
-                application_name: "b".into(),
-                state: state.into(),
-                flushed: Some(Lsn(flushed)),
-                ..WalSender::default()
-            }];
-        })
-    }
-
-    /// Whether `b` is bypassed after each of these observations, which are `step_s` apart.
-    fn bypassed<const N: usize>(cases: [Case; N], step_s: u64) -> [bool; N] {
-        let mut node = None;
-        cases.map(|case| {
-            let mut state = case.postgres.clone();
-            let (view, ms) = node.get_or_insert_with(|| (case.build().0, 60_000));
-            state.observed_at = Instant::from_millis(*ms);
-            let now = Now {
-                mono: state.observed_at,
-                ..Now::default()
-            };
-            view.apply(Observation::Postgres(state.into()), now);
-            *ms += step_s * 1000;
-            (view.bypassed_sources.names()).contains(&MemberName::from("b"))
-        })
-    }
-
-    #[test]
-    fn a_disconnected_source_is_bypassed_until_it_has_caught_up() {
-        let absent = || cascade(primary());
-        let cases = [
-            absent(),
-            absent(),
-            absent(),
-            absent().stopped(),
-            connected("catchup", 500),
-            connected("streaming", 1000),
-            absent(),
-        ];
-        let expected = [false, false, true, true, true, false, false];
-        assert_eq!(bypassed(cases, 2), expected);
-    }
-
-    #[test]
-    fn a_source_that_acknowledges_no_wal_is_bypassed() {
-        let frozen = [(); 3].map(|()| connected("streaming", 500));
-        assert_eq!(bypassed(frozen, 5), [false, false, true]);
-    }
-
-    #[test]
-    fn only_a_source_that_should_stream_from_this_primary_is_bypassed() {
-        let cases: [fn() -> Case; 4] = [
-            primary,
-            || cascade(replica()),
-            || cascade(primary()).with_member("b", |doc| doc.tags.nostream = true),
-            || cascade(primary()).with_member("b", |doc| doc.tags.replicatefrom = Some("c".into())),
-        ];
-        for case in cases {
-            assert_eq!(bypassed([case(), case()], 10), [false, false]);
-        }
-    }
-}
+mod tests;

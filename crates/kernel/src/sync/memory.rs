@@ -166,8 +166,7 @@ impl SyncMemory {
             .collect()
     }
 
-    /// The streaming standbys.
-    pub(super) fn rows(
+    fn rows(
         &self,
         server: &RunningServer,
         is_unresponsive: impl Fn(&WalSender) -> bool,
@@ -191,13 +190,17 @@ impl SyncMemory {
             .collect()
     }
 
-    /// The standbys that are streaming and responsive.
-    pub fn responsive_standbys(&self, server: &RunningServer, at: Instant) -> SyncNames {
-        let unresponsive = |sender: &WalSender| {
+    /// The streaming standbys, with the unresponsive ones marked.
+    pub fn streaming_standbys(&self, server: &RunningServer, at: Instant) -> Vec<StandbyRow> {
+        self.rows(server, |sender| {
             self.responsiveness
                 .is_unresponsive(sender, self.commits_wait_since(), at)
-        };
-        self.rows(server, unresponsive)
+        })
+    }
+
+    /// The standbys that are streaming and responsive.
+    pub fn responsive_standbys(&self, server: &RunningServer, at: Instant) -> SyncNames {
+        self.streaming_standbys(server, at)
             .into_iter()
             .filter(|row| !row.unresponsive)
             .map(|row| row.name)

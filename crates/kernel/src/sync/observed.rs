@@ -51,11 +51,7 @@ impl View {
                 names.clone()
             },
             names: Some(names),
-            rows: memory.rows(running, |sender| {
-                memory
-                    .responsiveness
-                    .is_unresponsive(sender, memory.commits_wait_since(), at)
-            }),
+            rows: memory.streaming_standbys(running, at),
             foreign: memory.identities.excluded().clone(),
             members: self.sync_members(now),
             position: running.position().unwrap_or_default(),
@@ -190,12 +186,14 @@ impl View {
             };
             // A cascading standby leaves a source that is stopping or bypassed, and can replace it.
             let source = tags.replicatefrom.as_deref().map(MemberName::from);
-            let bypassed = self.bypassed_sources.names();
+            let bypassed = &self.bypassed_sources;
+            let is_returning = source.as_ref().is_some_and(|it| bypassed.is_returning(it));
             let source = source.filter(|it| !self.peers.has_left(it) && !bypassed.contains(it));
             let it = SyncMember {
                 presence,
                 nosync: tags.nosync,
                 nofailover: !tags.allows_promotion()
+                    || is_returning
                     || doc.is_some_and(|doc| doc.ineligible.is_some() || doc.yields_sync)
                     || cluster.is_some_and(|it| it.prefers_another_host(name)),
                 sync_priority: tags.sync_rank(),

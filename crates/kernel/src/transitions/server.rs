@@ -2,6 +2,7 @@
 
 use crate::lineage::lost_wal;
 use crate::slots::direct_sources;
+use crate::state::bypassed_sources::Source;
 use crate::state::server_history::ServedAs;
 use crate::state::unreplicated::UnreplicatedCommits;
 use crate::state::view::{FinishedOperation, Seen, View};
@@ -9,8 +10,8 @@ use crate::steps::is_same_kind;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use pgherd_types::{
-    Disk, Instant, Operation, OperationEnd, OperationId, PostgresState, Promotion, RunningServer,
-    Server, SlotReport,
+    Disk, Instant, MemberName, Operation, OperationEnd, OperationId, PostgresState, Promotion,
+    RunningServer, Server, SlotReport, StandbyNames, SyncName,
 };
 
 impl View {
@@ -56,7 +57,7 @@ impl View {
             .observed(&state, self.sync.commits_wait_since());
         if let Some(running) = state.running() {
             self.record_unresponsive_standbys(running, at);
-            self.record_disconnected_sources(running, at);
+            self.record_cascade_sources(running, at);
         }
         // An upstream standby may have been reinitialized in between, and have lost its slots.
         if let Some(pid) = state
@@ -103,12 +104,25 @@ impl View {
         }
     }
 
-    fn record_disconnected_sources(&mut self, running: &RunningServer, at: Instant) {
-        let cluster = self.cluster.get().filter(|_| !running.in_recovery);
-        let sources = (cluster.into_iter()).flat_map(|it| direct_sources(it, &self.me.name));
-        let responsive = self.sync.responsive_standbys(running, at);
-        let disconnected = sources.filter(|name| !responsive.contains(&name.into()));
-        self.bypassed_sources.observed(disconnected, at);
+    fn record_cascade_sources(&mut self, running: &RunningServer, at: Instant) {
+        let Some(cluster) = self.cluster.get() else {
+            return;
+        };
+        let source = |name: MemberName| {
+            let synchronous = StandbyNames::read(&running.sync.names).names;
+            let is_substituted = cluster.other_members(&self.me.name).any(|it| {
+                it.replicates_from() == Some(name.as_str())
+                    && synchronous.contains(&SyncName::from(&it.name))
+            });
+            Source {
+                name,
+                is_substituted,
+            }
+        };
+        let sources = direct_sources(cluster, &self.me.name).filter(|_| !running.in_recovery);
+        let rows = self.sync.streaming_standbys(running, at);
+        self.bypassed_sources
+            .observed(sources.map(source), &rows, at);
     }
 
     /// One fast standby is enough to show that the network is fast.
