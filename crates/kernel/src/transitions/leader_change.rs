@@ -173,7 +173,8 @@ impl View {
 
 /// The key of a failed member remains for up to `ttl`, so after a failure of the leader only a
 /// response shows who is alive. After a switchover, the former primary is about to restart. A
-/// DCS outage can expire the keys of healthy standbys although the leader lock survives it.
+/// DCS outage can expire the keys of healthy standbys although the leader lock survives it. A primary
+/// that succeeds itself keeps its synchronous standbys, because the outage was probably its own.
 fn expected_standbys(view: &View, cluster: &Cluster, now: Instant) -> SyncNames {
     let round = view.peers.round();
     let round = round.filter(|it| now < it.requested_at + view.settings.ttl);
@@ -191,10 +192,17 @@ fn expected_standbys(view: &View, cluster: &Cluster, now: Instant) -> SyncNames 
             None => has_responded(name),
         },
     };
+    let publisher = cluster.status.published_by.as_ref().map(|(name, _)| name);
+    let key = cluster
+        .sync
+        .active()
+        .filter(|_| publisher == Some(&view.me.name));
+    let key = key.filter(|it| it.is_led_by(&SyncName::from(&view.me.name)));
+    let is_kept = |name: &MemberName| key.is_some_and(|it| it.standbys.contains(&name.into()));
     let streams = |name: &SyncName| view.sync.tags.get(name).is_some_and(|it| !it.nostream);
     let names = view.peers.last_seen().map(|(name, _)| name);
     names
-        .filter(|name| is_alive(name) && !view.peers.has_left(name))
+        .filter(|name| (is_alive(name) || is_kept(name)) && !view.peers.has_left(name))
         .map(SyncName::from)
         .filter(streams)
         .collect()

@@ -387,3 +387,19 @@ fn a_responding_standby_is_expected_although_its_member_key_has_expired() {
     view.read(Arc::new(cluster), now);
     assert_eq!(view.leader_change.expected_standbys, ["b".into()].into());
 }
+
+#[test]
+fn a_primary_that_succeeds_itself_expects_its_unresponsive_synchronous_standby() {
+    for (last_primary, expected) in [("a", vec!["b".into()]), ("b", vec![])] {
+        let case = replica()
+            .locked()
+            .with_sync_standbys(SyncMode::On, 0, &["b"])
+            .with_cluster(|it| it.status.published_by = Some((last_primary.into(), Timeline(1))));
+        let mut cluster = case.cluster.clone();
+        let (mut view, now) = case.build();
+        cluster.members.retain(|name, _| name.as_str() == "a");
+        view.read(Arc::new(cluster), now);
+        let standbys = view.leader_change.expected_standbys;
+        assert_eq!(Vec::from_iter(standbys), expected);
+    }
+}
