@@ -187,6 +187,26 @@ fn a_switchover_elects_its_candidate_while_wal_arrives() {
 }
 
 #[test]
+fn a_promotion_keeps_the_commits_that_only_a_replica_of_the_standby_leader_has() {
+    let (mut near, mut far, ahead) = pair(1);
+    let behind = 1 - ahead;
+    await_row(&far.nodes[behind], 1);
+    assert!(far.nodes[behind].terminate().success());
+    near.nodes[0].sql("INSERT INTO far VALUES (2)");
+    await_row(&far.nodes[ahead], 2);
+    near.nodes[0].kill_node();
+    assert!(far.nodes[ahead].terminate().success());
+    far.nodes[behind].start();
+    assert_eq!(standby_leader(&far), behind);
+    far.nodes[ahead].start();
+    await_check(&far.nodes[ahead], "/replica", 200);
+
+    far.run(behind, &["promote-cluster", "--force"]);
+    let rows = far.nodes[behind].sql("SELECT id FROM far ORDER BY id");
+    assert_eq!(rows, ["1", "2"]);
+}
+
+#[test]
 fn wal_that_the_upstream_cluster_lost_is_rewound() {
     let (mut near, far, leader) = pair(2);
     enable_rewind(&far);

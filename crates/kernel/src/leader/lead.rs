@@ -1,5 +1,6 @@
 //! This node holds the leader lock and PostgreSQL is running.
 
+use crate::election::catch_up;
 use crate::election::race::peers_to_probe;
 use crate::eligibility::conditions::{
     AWAITING_CONNECTION, cannot_set_sync_standbys, unfenced_primary,
@@ -99,6 +100,7 @@ fn failsafe_active(view: &View, now: Instant) -> Reason {
 pub fn elected(view: &View, cluster: &Cluster, running: &RunningServer, now: Instant) -> Verdict {
     let preparation = stale_data::running(view, cluster, running, now)
         .or_else(|| unfenced_primary(&Facts::local(view, cluster, None, now)))
+        .or_else(|| catch_up::before_promotion(view, cluster, running, now))
         .or_else(|| standby_cluster::leave(view, running, now))
         .or_else(|| blocked_replay::before_promotion(view, running, now))
         .or_else(|| cannot_be_promoted(view, cluster, now));

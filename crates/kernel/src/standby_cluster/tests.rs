@@ -504,6 +504,27 @@ fn a_cluster_that_a_restored_dcs_has_demoted_is_not_rewound_after_an_agent_resta
 }
 
 #[test]
+fn a_promotion_first_fetches_the_wal_that_only_another_member_has() {
+    let reason = |upstream: Option<&str>, theirs, after_s: u64| {
+        let case = standby(replica().locked()).with_server(|it| {
+            (it.upstream, it.streaming) = (upstream.map(|it| (it.into(), 5432)), false)
+        });
+        let (mut view, mut now) = case.build();
+        view.apply(Observation::Settings(Settings::default()), now);
+        let (name, response) = ("c".into(), responded(theirs));
+        view.peers
+            .responded(now.mono, vec![PeerReport { name, response }]);
+        now.mono = now.mono + Duration::from_secs(after_s);
+        crate::decide(&view, now).reason.id()
+    };
+    assert_eq!(reason(None, 1000, 0), "ReservingTimeline");
+    assert_eq!(reason(None, 1001, 0), "CatchingUp");
+    assert_eq!(reason(Some("c"), 1001, 9), "CatchingUp");
+    assert_eq!(reason(Some("c"), 1001, 10), "LeavingRemotePrimary");
+    assert_eq!(reason(Some("c"), 1000, 1), "LeavingRemotePrimary");
+}
+
+#[test]
 fn a_promotion_skips_a_timeline_that_a_member_has_replayed_but_not_published() {
     let case =
         standby(replica().locked()).with_server(|it| (it.upstream, it.streaming) = (None, false));
