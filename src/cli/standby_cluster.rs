@@ -165,7 +165,8 @@ impl Change {
         self.wait(session, &scope, leader).await
     }
 
-    /// Waits until the leader has its new role, and both it and the former leader are running.
+    /// Waits until the leader is running in its new role, and the former leader is running or has
+    /// left the cluster.
     async fn wait(&self, session: &Session<'_>, scope: &str, old: Option<&MemberName>) -> Outcome {
         let until = pgherd_clock::boottime() + ROLE_CHANGE_TIMEOUT;
         loop {
@@ -190,12 +191,10 @@ impl Change {
     }
 
     fn is_done(&self, cluster: &Cluster, old: Option<&MemberName>) -> bool {
-        let is_running =
-            |name: &MemberName| cluster.doc_of(name).is_some_and(|it| it.state == "running");
-        let leader_is_done = cluster
-            .leader_member()
-            .is_some_and(|leader| leader.doc.role == Some(self.role) && is_running(&leader.name));
-        leader_is_done && old.is_none_or(is_running)
+        let leader = cluster.leader_member().map(|it| &it.doc);
+        let former = old.and_then(|name| cluster.doc_of(name));
+        leader.is_some_and(|it| it.role == Some(self.role) && it.is_running())
+            && former.is_none_or(|it| it.is_running())
     }
 }
 
@@ -221,5 +220,40 @@ fn status(cluster: &Cluster, old: Option<&MemberName>) -> String {
         None => format!("no leader; {}", member(old)),
         Some(leader) if leader == old => format!("leader {}", member(leader)),
         Some(leader) => format!("leader {}; {}", member(leader), member(old)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use pgherd_types::{LeaderKey, Member, MemberDoc};
+
+    #[test]
+    fn a_promotion_is_complete_without_a_former_leader_that_has_failed() {
+        let member = |name: &str, role, state: &str| {
+            let doc = MemberDoc {
+                role: Some(role),
+                state: state.into(),
+                ..MemberDoc::default()
+            };
+            let (name, lease) = (MemberName::from(name), None);
+            (name.clone(), Member { name, lease, doc })
+        };
+        let (name, lease) = ("new".into(), None);
+        let mut cluster = Cluster {
+            leader: Some(LeaderKey { name, lease }),
+            members: [member("new", Role::Primary, "running")].into(),
+            ..Cluster::default()
+        };
+        let change = Change {
+            action: "promote",
+            section: Value::Null,
+            role: Role::Primary,
+        };
+        assert!(change.is_done(&cluster, Some(&"old".into())));
+        cluster
+            .members
+            .extend([member("old", Role::Replica, "starting")]);
+        assert!(!change.is_done(&cluster, Some(&"old".into())));
     }
 }
