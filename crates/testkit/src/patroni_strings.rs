@@ -96,6 +96,8 @@ pub const REINITIALIZE_STARTED: &str = "reinitialize started";
 pub const CTL_CLUSTER_DEMOTED: &str = "cluster is successfully demoted";
 /// Follows the cluster name in the output of `patronictl promote-cluster`.
 pub const CTL_CLUSTER_PROMOTED: &str = "cluster is successfully promoted";
+/// `patronictl switchover` could not reach the leader.
+pub const CTL_FALLS_BACK_TO_DCS: &str = "falling back to DCS";
 /// Role of the leader of a standby cluster in `patronictl list`.
 pub const CTL_STANDBY_LEADER: &str = "Standby Leader";
 /// Output of `patronictl promote-cluster` on a primary cluster.

@@ -112,6 +112,22 @@ fn hand_over(
         if !response.done {
             return;
         }
+        if !world.settled
+            && response
+                .text
+                .contains(patroni_strings::CTL_FALLS_BACK_TO_DCS)
+        {
+            // The leader's agent was down, so the command has only stored the request.
+            let limit = world.judge.limits.rest;
+            return world.within(limit, "the request is processed", |world| {
+                let request = world.cluster.keys().get("failover").map(|it| it.json());
+                match request.is_some_and(|it| it["leader"].is_string() || it["member"].is_string())
+                {
+                    true => Err("the failover key is still set".to_owned()),
+                    false => Ok(()),
+                }
+            });
+        }
         let successor = successor(&response);
         await_reign(world, &successor, before);
         if world.settled {
