@@ -202,7 +202,7 @@ fn a_promotion_keeps_the_commits_that_only_a_replica_of_the_standby_leader_has()
     await_check(&far.nodes[ahead], "/replica", 200);
 
     far.run(behind, &["promote-cluster", "--force"]);
-    let rows = far.nodes[behind].sql("SELECT id FROM far ORDER BY id");
+    let rows = far.nodes[far.await_primary()].sql("SELECT id FROM far ORDER BY id");
     assert_eq!(rows, ["1", "2"]);
 }
 

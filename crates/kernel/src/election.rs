@@ -9,7 +9,7 @@ pub mod after_rollback;
 mod after_rollback_tests;
 pub mod backoff;
 pub mod ballot;
-pub mod catch_up;
+mod catch_up;
 pub mod copies;
 pub mod former_primary;
 mod hosts;

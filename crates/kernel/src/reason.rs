@@ -209,7 +209,7 @@ pub enum Reason {
     PeersUnreadable { peers: Vec<(MemberName, Error)> },
     /// This node does not run for leader because another member is still running as a primary.
     PrimaryStillAlive { peer: MemberName },
-    /// This candidate or standby leader streams the WAL that it lacks from another member.
+    /// This candidate streams the WAL that it lacks from a member that cannot be promoted.
     CatchingUp { peer: MemberName },
     /// This node defers to a member that has more WAL.
     PeerAhead {

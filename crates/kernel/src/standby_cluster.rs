@@ -4,9 +4,9 @@
 //!
 //! Elections work as usual, but the lock needs no fence because a standby acknowledges no commits.
 //!
-//! - The leader keeps the lock when the mode changes, so there is no election. A primary that
-//!   becomes a standby leader shuts down cleanly, publishes its final position, archives its last
-//!   WAL segment and restarts as a standby.
+//! - The leader keeps the lock when the mode changes, unless another member has more WAL. A primary
+//!   that becomes a standby leader shuts down cleanly, publishes its final position, archives its
+//!   last WAL segment and restarts as a standby.
 //! - A standby leader hands over without a shutdown, because all its WAL comes from elsewhere.
 //! - A standby leader, like a cascading standby, stops replicating before it is promoted. Incoming
 //!   WAL could otherwise move it to a timeline beyond the reserved one.

@@ -1,35 +1,14 @@
 //! An election can require WAL that only an ineligible member has: for a quorum, or after a rollback
 //! of the DCS. The best candidate then streams it from that member, and wins afterwards. It also catches
 //! up from a member whose host has more defects, or that has asynchronous commits which would be lost.
-//!
-//! A standby leader is promoted without an election, so it catches up from any member.
 
-use super::hosts::CATCH_UP_TIMEOUT;
 use crate::eligibility::facts::Facts;
-use crate::lineage::timelines::follows_source;
 use crate::steps::set_upstream;
 use crate::verdict::Verdict;
 use crate::{Reason, View};
 use pgherd_types::{
     Candidacy, Cluster, Instant, PeerReport, PeerResponse, Role, RunningServer, Upstream,
 };
-
-/// A member has more WAL than the standby leader if it was down during the last election, and the
-/// remote primary has been unreachable since.
-pub(crate) fn before_promotion(
-    view: &View,
-    cluster: &Cluster,
-    running: &RunningServer,
-    now: Instant,
-) -> Option<Verdict> {
-    let round = view.peers.round().filter(|_| follows_source(view))?;
-    let until = round.requested_at + CATCH_UP_TIMEOUT;
-    if round.requested_at < view.leader_change.elected_at? || now >= until {
-        return None;
-    }
-    let wait = |reason| Verdict::hold_until(reason, until);
-    step(view, cluster, running, &round.reports, now, wait)
-}
 
 /// Connects to the source, if there is one. `wait` gives the verdict from then on.
 pub(super) fn step(
@@ -50,9 +29,8 @@ pub(super) fn step(
     Some(verdict.after_observation())
 }
 
-/// The member to stream from. In an election there is none if an eligible member is ahead, because
-/// it could be promoted below the new position. WAL of another timeline may not continue the local
-/// WAL.
+/// The member to stream from. There is none if an eligible member is ahead, because it could be
+/// promoted below the new position. WAL of another timeline may not continue the local WAL.
 fn source(
     view: &View,
     cluster: &Cluster,
@@ -71,8 +49,7 @@ fn source(
         let facts = Facts::reported(&view.settings, cluster, name, status);
         let is_barred = status.candidacy == Candidacy::Barred || facts.is_barred();
         let waits = cluster.defect_count(name) > cluster.defect_count(&view.me.name);
-        let may_win = !cluster.is_led_by(&view.me.name) && !is_barred && !waits;
-        if status.is_primary || status.timeline != ours.0 || may_win {
+        if status.is_primary || status.timeline != ours.0 || !(is_barred || waits) {
             return None;
         }
         best = best.max(facts.votes().then_some((status.position, name)));

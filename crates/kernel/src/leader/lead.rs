@@ -1,7 +1,7 @@
 //! This node holds the leader lock and PostgreSQL is running.
 
-use crate::election::catch_up;
 use crate::election::race::peers_to_probe;
+use crate::election::ranking::{Rank, rank};
 use crate::eligibility::conditions::{
     AWAITING_CONNECTION, cannot_set_sync_standbys, unfenced_primary,
 };
@@ -100,7 +100,6 @@ fn failsafe_active(view: &View, now: Instant) -> Reason {
 pub fn elected(view: &View, cluster: &Cluster, running: &RunningServer, now: Instant) -> Verdict {
     let preparation = stale_data::running(view, cluster, running, now)
         .or_else(|| unfenced_primary(&Facts::local(view, cluster, None, now)))
-        .or_else(|| catch_up::before_promotion(view, cluster, running, now))
         .or_else(|| standby_cluster::leave(view, running, now))
         .or_else(|| blocked_replay::before_promotion(view, running, now))
         .or_else(|| cannot_be_promoted(view, cluster, now));
@@ -129,6 +128,9 @@ pub fn elected(view: &View, cluster: &Cluster, running: &RunningServer, now: Ins
         if follows_source(view) && !peers.is_empty() && probed_at < view.leader_change.elected_at {
             return probe_once(view, peers, now, Reason::AskingPeers);
         }
+        if let Some(reason) = member_ahead(view, running, now) {
+            return release_once(view, now, None, reason);
+        }
         let timeline = unused_timeline(view, cluster, mine);
         let write = DcsWrite::ReserveTimeline {
             timeline,
@@ -147,6 +149,17 @@ pub fn elected(view: &View, cluster: &Cluster, running: &RunningServer, now: Ins
         min_lsn: view.promotion.elected_at_lsn,
     };
     Verdict::start(view, now, promote, Reason::PromotedByLock { timeline })
+}
+
+/// A standby leader keeps the lock when its cluster is promoted, although a member that was down
+/// during the last election may have more WAL. A new election then decides, but only once.
+fn member_ahead(view: &View, running: &RunningServer, now: Instant) -> Option<Reason> {
+    let was_standby_leader = follows_source(view) && view.leader_change.outage.is_none();
+    let round = view.peers.round().filter(|_| was_standby_leader)?;
+    match rank(view, running, &round.reports, Instant::default(), now) {
+        Rank::NotFirst(reason @ Reason::PeerAhead { .. }) => Some(reason),
+        Rank::First | Rank::NotFirst(_) | Rank::Undecided(_) => None,
+    }
 }
 
 /// Releases the lock if the promotion was refused, keeps failing, or cannot be prepared.

@@ -484,7 +484,7 @@ impl Reason {
                 hint = "check whether it has lost access to {store} or was started manually"
             ),
             Self::CatchingUp { peer } => err!(
-                "streaming the missing WAL from {peer} before a promotion",
+                "leader race: streaming the missing WAL from {peer}, which cannot be promoted",
                 hint =
                     "if this does not end, make {peer} eligible, as by removing its tag nofailover"
             ),

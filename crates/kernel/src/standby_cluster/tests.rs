@@ -504,24 +504,29 @@ fn a_cluster_that_a_restored_dcs_has_demoted_is_not_rewound_after_an_agent_resta
 }
 
 #[test]
-fn a_promotion_first_fetches_the_wal_that_only_another_member_has() {
-    let reason = |upstream: Option<&str>, theirs, after_s: u64| {
-        let case = standby(replica().locked()).with_server(|it| {
-            (it.upstream, it.streaming) = (upstream.map(|it| (it.into(), 5432)), false)
-        });
-        let (mut view, mut now) = case.build();
+fn a_standby_leader_is_not_promoted_beside_an_eligible_member_with_more_wal() {
+    let action = |status: PeerStatus| {
+        let case = standby(replica().locked())
+            .with_server(|it| (it.upstream, it.streaming) = (None, false));
+        let (mut view, now) = case.build();
         view.apply(Observation::Settings(Settings::default()), now);
-        let (name, response) = ("c".into(), responded(theirs));
+        let (name, response) = ("c".into(), PeerResponse::Status(status));
         view.peers
             .responded(now.mono, vec![PeerReport { name, response }]);
-        now.mono = now.mono + Duration::from_secs(after_s);
-        crate::decide(&view, now).reason.id()
+        name_of(&crate::decide(&view, now).role)
     };
-    assert_eq!(reason(None, 1000, 0), "ReservingTimeline");
-    assert_eq!(reason(None, 1001, 0), "CatchingUp");
-    assert_eq!(reason(Some("c"), 1001, 9), "CatchingUp");
-    assert_eq!(reason(Some("c"), 1001, 10), "LeavingRemotePrimary");
-    assert_eq!(reason(Some("c"), 1000, 1), "LeavingRemotePrimary");
+    let later_timeline = PeerStatus {
+        timeline: Some(Timeline(2)),
+        ..said(1000)
+    };
+    let ineligible = PeerStatus {
+        priority: 0,
+        ..said(1001)
+    };
+    assert_eq!(action(said(1000)), "Write ReserveTimeline");
+    assert_eq!(action(said(1001)), "Release");
+    assert_eq!(action(later_timeline), "Release");
+    assert_eq!(action(ineligible), "Write ReserveTimeline");
 }
 
 #[test]
@@ -531,7 +536,11 @@ fn a_promotion_skips_a_timeline_that_a_member_has_replayed_but_not_published() {
     let (mut view, now) = case.build();
     view.apply(Observation::Settings(Settings::default()), now);
     assert_eq!(name_of(&crate::decide(&view, now).role), "Probe");
-    let mut status = said(1000);
+    // An eligible member on a later timeline would be elected instead.
+    let mut status = PeerStatus {
+        priority: 0,
+        ..said(1000)
+    };
     for replayed in [1, 2] {
         status.timeline = Some(Timeline(replayed));
         let (name, response) = ("c".into(), PeerResponse::Status(status.clone()));
