@@ -6,6 +6,7 @@ use crate::scenario::*;
 use crate::support::*;
 use pgherd_testkit::node::Node;
 use pgherd_types::StandbyNames;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 fn sync_key(cluster: &Cluster) -> Value {
@@ -503,4 +504,27 @@ fn a_cascading_standby_replaces_its_frozen_source_and_returns_to_it() {
     let changes = cluster.nodes[0].events_since(mark, "sync.changed");
     let is_asynchronous = |(_, data): &(usize, Value)| data["to"]["standbys"] == json!([]);
     assert!(!changes.iter().any(is_asynchronous), "{changes:?}");
+}
+
+#[test]
+fn a_primary_that_boots_before_its_synchronous_standby_waits_for_it() {
+    let mut cluster = cluster(2);
+    // The timeout extends the wait for the standby, for slow machines.
+    let settings = json!({"synchronous_mode": true, "early_failover_timeout": 60});
+    switch(&cluster, settings);
+    let primary = cluster.await_complete();
+    let standby = agreed_standby(&cluster, primary);
+    let writer = cluster.write();
+    cluster.nodes[primary].signal_agent(Signal::STOP);
+    cluster.nodes[standby].kill_node();
+    cluster.nodes[primary].kill_node();
+    let (acks, mark) = (writer.stop(), cluster.nodes[primary].log_mark());
+    cluster.nodes[primary].start();
+
+    cluster.nodes[primary].await_event_since(mark, "role.changed", |it| it["to"] == "primary");
+    let names = cluster.nodes[primary].sql("SHOW synchronous_standby_names");
+    assert_eq!(names, [name(&cluster, standby)]);
+    cluster.nodes[standby].start();
+    assert_eq!(agreed_standby(&cluster, primary), standby);
+    assert_nothing_lost(&cluster, primary, &acks);
 }

@@ -25,6 +25,9 @@ pub struct LeaderChange {
     pub survivors: BTreeSet<MemberName>,
     /// The members that were known to be alive at this node's last promotion, and stream WAL.
     pub expected_standbys: SyncNames,
+    /// This node's synchronous standbys in its previous term, if no other primary has served since.
+    /// They are recorded at the election, because the promotion may have to empty the `sync` key.
+    pub retained_standbys: SyncNames,
     /// The promotion that began this node's current term as the leader.
     pub summary: Option<FailoverSummary>,
 }

@@ -9,8 +9,8 @@ use crate::View;
 use core::time::Duration;
 use pgherd_types::{Instant, SyncName};
 
-/// For a standby in the `sync` key. A shorter `ttl` or a longer `early_failover_timeout` replaces
-/// it, because each states how long a member may be unresponsive.
+/// For a standby in the `sync` key of this or the primary's previous term. A shorter `ttl` or a longer
+/// `early_failover_timeout` replaces it, because each states how long a member may be unresponsive.
 const LAST_STANDBY_TIMEOUT: Duration = Duration::from_secs(10);
 /// For a standby that is not in the key yet, and may first need a rewind.
 pub(super) const NEW_STANDBY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -28,17 +28,16 @@ pub(super) fn applies(view: &View, planned: &SyncView, now: Instant) -> bool {
 
 fn deadline(view: &View, planned: &SyncView, name: &SyncName) -> Option<Instant> {
     let settings = &view.settings;
-    let timeout = match planned.key.active() {
-        Some(key) if key.standbys.contains(name) => LAST_STANDBY_TIMEOUT
+    let alive_at = view.sync.responsiveness.alive_at(name);
+    let is_in_key = (planned.key.active()).is_some_and(|key| key.standbys.contains(name));
+    let is_retained = alive_at.is_none() && view.leader_change.retained_standbys.contains(name);
+    let timeout = match is_in_key || is_retained {
+        true => LAST_STANDBY_TIMEOUT
             .min(settings.ttl)
             .max(settings.early_failover_timeout),
-        _ => NEW_STANDBY_TIMEOUT,
+        false => NEW_STANDBY_TIMEOUT,
     };
-    let since = view
-        .sync
-        .responsiveness
-        .alive_at(name)
-        .or(view.sync.primary_since)?;
+    let since = alive_at.or(view.sync.primary_since)?;
     // The time begins again after this node's own outage, unless such outages keep recurring.
     let resumed_at = view.outages.ended_at().unwrap_or(since);
     let outage = resumed_at.since(since).min(settings.ttl);

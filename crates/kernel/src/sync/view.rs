@@ -92,7 +92,7 @@ pub struct SyncView {
     pub ready: ReadyMemory,
     /// Listed standbys are given time to connect, unless a replacement is already connected.
     pub reconnect_grace: bool,
-    /// Just before and after a promotion: the members that are known to be alive.
+    /// Just before and after a promotion: the members that are known to be alive, or are retained.
     pub expected: SyncNames,
     /// Before a promotion: the running standbys that have all WAL of this node.
     pub caught_up: SyncNames,
@@ -112,7 +112,7 @@ impl SyncView {
             let member = self.members.get(name);
             name.is_usable()
                 && self.site_allows(name)
-                && member.is_some_and(|it| may_be_chosen(it) && is_direct(it))
+                && member.is_none_or(|it| may_be_chosen(it) && is_direct(it))
         })
     }
 

@@ -150,6 +150,7 @@ impl View {
         if !self.leads(now.mono) {
             let change = &mut self.leader_change;
             (change.elected_at, change.summary) = (None, None);
+            change.retained_standbys.clear();
             return;
         }
         let Some(server) = self.postgres.get().and_then(|it| it.serving()) else {
@@ -158,7 +159,10 @@ impl View {
         if self.settings.standby_cluster.is_some() {
             self.leader_change.outage = None;
         } else if server.in_recovery {
-            self.leader_change.elected_at.get_or_insert(now.mono);
+            if self.leader_change.elected_at.is_none() {
+                self.leader_change.elected_at = Some(now.mono);
+                self.leader_change.retained_standbys = retained_standbys(self, cluster);
+            }
             self.leader_change.expected_standbys = expected_standbys(self, cluster, now.mono);
         } else if let Some(timeline) = server.timeline {
             let outage = self.leader_change.outage.take();
@@ -173,8 +177,7 @@ impl View {
 
 /// The key of a failed member remains for up to `ttl`, so after a failure of the leader only a
 /// response shows who is alive. After a switchover, the former primary is about to restart. A
-/// DCS outage can expire the keys of healthy standbys although the leader lock survives it. A primary
-/// that succeeds itself keeps its synchronous standbys, because the outage was probably its own.
+/// DCS outage can expire the keys of healthy standbys although the leader lock survives it.
 fn expected_standbys(view: &View, cluster: &Cluster, now: Instant) -> SyncNames {
     let round = view.peers.round();
     let round = round.filter(|it| now < it.requested_at + view.settings.ttl);
@@ -192,20 +195,25 @@ fn expected_standbys(view: &View, cluster: &Cluster, now: Instant) -> SyncNames 
             None => has_responded(name),
         },
     };
-    let publisher = cluster.status.published_by.as_ref().map(|(name, _)| name);
-    let key = cluster
-        .sync
-        .active()
-        .filter(|_| publisher == Some(&view.me.name));
-    let key = key.filter(|it| it.is_led_by(&SyncName::from(&view.me.name)));
-    let is_kept = |name: &MemberName| key.is_some_and(|it| it.standbys.contains(&name.into()));
     let streams = |name: &SyncName| view.sync.tags.get(name).is_some_and(|it| !it.nostream);
     let names = view.peers.last_seen().map(|(name, _)| name);
     names
-        .filter(|name| (is_alive(name) || is_kept(name)) && !view.peers.has_left(name))
+        .filter(|name| is_alive(name))
         .map(SyncName::from)
         .filter(streams)
+        .chain(change.retained_standbys.iter().cloned())
+        .filter(|name| !view.peers.has_left(name.member()))
         .collect()
+}
+
+/// A primary that succeeds itself keeps its synchronous standbys even if they do not respond,
+/// because they may be recovering from the same outage.
+fn retained_standbys(view: &View, cluster: &Cluster) -> SyncNames {
+    let me = &view.me.name;
+    let was_primary = (cluster.status.published_by.as_ref()).is_some_and(|(name, _)| name == me);
+    let key = cluster.sync.active().filter(|it| it.is_led_by(&me.into()));
+    let key = key.filter(|_| was_primary && !view.system_id_changed(cluster));
+    key.map(|it| it.standbys.clone()).unwrap_or_default()
 }
 
 /// Whether the member key shows a running primary or standby leader.

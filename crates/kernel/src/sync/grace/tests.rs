@@ -101,3 +101,17 @@ fn recurring_outages_do_not_block_commits_forever() {
     };
     assert_eq!(dropped_after_s(leader(), flapping), Some(75));
 }
+
+#[test]
+fn a_retained_standby_gets_ten_seconds_although_the_key_was_emptied() {
+    let (mut view, now) = leader()
+        .with_cluster(|cluster| cluster.sync = key(7, "a", 0, &[]))
+        .build();
+    let applies_after = |view: &crate::View, seconds| {
+        let planned = view.sync_view(now.mono).unwrap();
+        super::applies(view, &planned, now.mono + Duration::from_secs(seconds))
+    };
+    assert!(!applies_after(&view, 3));
+    view.leader_change.retained_standbys = ["b".into()].into();
+    assert!(applies_after(&view, 9) && !applies_after(&view, 10));
+}

@@ -1,5 +1,6 @@
 //! Standby `a` observes the loss of the leader `b` and is promoted.
 
+use crate::sync::{SyncStep, before_promotion};
 use crate::testing::{LEASE, replica, responded, server, silent};
 use crate::{Observation, Reason, View, decide};
 use pgherd_types::*;
@@ -389,17 +390,28 @@ fn a_responding_standby_is_expected_although_its_member_key_has_expired() {
 }
 
 #[test]
-fn a_primary_that_succeeds_itself_expects_its_unresponsive_synchronous_standby() {
-    for (last_primary, expected) in [("a", vec!["b".into()]), ("b", vec![])] {
+fn a_primary_that_succeeds_itself_waits_for_a_synchronous_standby_that_it_has_never_seen() {
+    for (last_primary, expected) in [("a", "b"), ("b", "")] {
         let case = replica()
             .locked()
             .with_sync_standbys(SyncMode::On, 0, &["b"])
-            .with_cluster(|it| it.status.published_by = Some((last_primary.into(), Timeline(1))));
-        let mut cluster = case.cluster.clone();
+            .with_server(|it| (it.sync.names, it.sync.managed) = ("other".into(), true))
+            .with_cluster(|it| {
+                it.status.published_by = Some((last_primary.into(), Timeline(1)));
+                it.members.retain(|name, _| name.as_str() == "a");
+            });
+        let cluster = case.cluster.clone();
         let (mut view, now) = case.build();
-        cluster.members.retain(|name, _| name.as_str() == "a");
-        view.read(Arc::new(cluster), now);
-        let standbys = view.leader_change.expected_standbys;
-        assert_eq!(Vec::from_iter(standbys), expected);
+        for sync in [cluster.sync.clone(), SyncSeen::Absent] {
+            view.read(
+                Arc::new(Cluster {
+                    sync,
+                    ..cluster.clone()
+                }),
+                now,
+            );
+            let step = before_promotion(&view.sync_view(now.mono).unwrap());
+            assert_eq!(step, SyncStep::SetNames(StandbyNames::read(expected)));
+        }
     }
 }
