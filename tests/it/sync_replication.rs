@@ -475,7 +475,7 @@ fn a_frozen_replica_does_not_keep_the_former_primary_from_becoming_synchronous()
 
 /// The source's member key outlives the test, so only the leader can notice the failure.
 #[test]
-fn a_cascading_standby_replaces_its_frozen_source_and_returns_to_it() {
+fn a_cascading_standby_replaces_its_source_during_a_freeze_and_a_restart() {
     let mut cluster = Cluster::prepare(3, options_with(600, 1, 5));
     cluster.nodes[2].add_section("tags:\n  replicatefrom: pg2");
     cluster.nodes[0].start();
@@ -498,6 +498,9 @@ fn a_cascading_standby_replaces_its_frozen_source_and_returns_to_it() {
     cluster.await_acks(&writer, 20);
 
     cluster.nodes[1].thaw_node();
+    await_cascade();
+    let (code, text) = send_when_free(&cluster.nodes[1], "POST", "/restart", &json!({}));
+    assert_eq!(code, 200, "{text}");
     await_cascade();
     cluster.await_acks(&writer, 20);
     assert_nothing_lost(&cluster, 0, &writer.stop());

@@ -1,4 +1,4 @@
-//! The sources of cascading standbys that this primary's WAL does not reach.
+//! The sources of cascading standbys that this primary's WAL does not reach, or soon will not.
 //!
 //! The member key of a failed source remains for up to `ttl`, and that of a partitioned one
 //! indefinitely. Its standbys receive no WAL meanwhile, so none of them can replace it as the
@@ -22,6 +22,8 @@ pub struct Source {
     pub name: MemberName,
     /// Commits wait for one of the members that should cascade from it.
     pub is_substituted: bool,
+    /// It is synchronous and has requested its release, usually in order to stop.
+    pub is_leaving: bool,
 }
 
 #[derive(Copy, Clone, Debug)]
@@ -75,6 +77,7 @@ impl BypassedSources {
             }
             let state = before.states.get(&source.name).copied();
             let state = match streams {
+                _ if source.is_leaving => Some(State::Bypassed),
                 true => connected(state, &source, at),
                 false => Some(disconnected(state, &source, at)),
             };

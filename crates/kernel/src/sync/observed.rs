@@ -184,11 +184,11 @@ impl View {
                 None if now < seen_at + self.settings.ttl => Presence::SeenRecently,
                 None => Presence::Gone,
             };
-            // A cascading standby leaves a source that is stopping or bypassed, and can replace it.
+            // A cascading standby leaves a source that is bypassed, and can replace it.
             let source = tags.replicatefrom.as_deref().map(MemberName::from);
             let bypassed = &self.bypassed_sources;
             let is_returning = source.as_ref().is_some_and(|it| bypassed.is_returning(it));
-            let source = source.filter(|it| !self.peers.has_left(it) && !bypassed.contains(it));
+            let source = source.filter(|it| !bypassed.contains(it));
             let it = SyncMember {
                 presence,
                 nosync: tags.nosync,

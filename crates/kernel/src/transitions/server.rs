@@ -109,14 +109,15 @@ impl View {
             return;
         };
         let source = |name: MemberName| {
-            let synchronous = StandbyNames::read(&running.sync.names).names;
-            let is_substituted = cluster.other_members(&self.me.name).any(|it| {
-                it.replicates_from() == Some(name.as_str())
-                    && synchronous.contains(&SyncName::from(&it.name))
-            });
+            let names = StandbyNames::read(&running.sync.names).names;
+            let synchronous = || {
+                let members = cluster.other_members(&self.me.name);
+                members.filter(|it| names.contains(&SyncName::from(&it.name)))
+            };
             Source {
+                is_substituted: synchronous().any(|it| it.replicates_from() == Some(name.as_str())),
+                is_leaving: synchronous().any(|it| it.name == name && it.doc.tags.nosync),
                 name,
-                is_substituted,
             }
         };
         let sources = direct_sources(cluster, &self.me.name).filter(|_| !running.in_recovery);

@@ -84,6 +84,14 @@ fn a_synchronous_standby_returns_to_its_source_after_its_replacement_or_a_timeou
 }
 
 #[test]
+fn a_synchronous_source_that_requests_its_release_is_bypassed_at_once() {
+    let leaving =
+        |names| waiting_for(names, streaming(1000)).with_member("b", |doc| doc.tags.nosync = true);
+    assert_eq!(roles([leaving("b")], 1), ["direct"]);
+    assert_eq!(roles([leaving("")], 1), ["cascades"]);
+}
+
+#[test]
 fn only_a_source_that_should_stream_from_this_primary_is_bypassed() {
     let cases: [fn() -> Case; 4] = [
         primary,
