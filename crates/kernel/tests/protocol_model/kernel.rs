@@ -137,9 +137,12 @@ impl Protocol {
             &rows.iter().map(seen).collect::<Vec<_>>(),
         );
         ready.forced(); // A standby that has received all WAL has also reported it.
+        let is_member = |it: &usize| {
+            *it != me && (self.bounds.members != Members::Two || cluster.absent != Some(*it))
+        };
         SyncView {
             expected: (0..NODES)
-                .filter(|it| node.role == Role::Elected && *it != me)
+                .filter(|it| node.role == Role::Elected && is_member(it))
                 .map(name)
                 .collect(),
             caught_up: (0..NODES)
@@ -155,8 +158,7 @@ impl Protocol {
             user_names: StandbyNames::none(),
             rows,
             members: (0..NODES)
-                .filter(|node| *node != me)
-                .filter(|node| self.bounds.members != Members::Two || cluster.absent != Some(*node))
+                .filter(is_member)
                 .map(|node| (name(node), SyncMember::default()))
                 .collect(),
             position: position(&node.log),
