@@ -236,7 +236,7 @@ fn an_early_failover_without_a_third_member_loses_nothing() {
     }
 }
 
-/// These tests take minutes and need gigabytes of memory.
+/// These tests take up to hours of CPU time.
 mod longest {
     use super::*;
 
@@ -315,7 +315,8 @@ fn check(mode: SyncMode, bounds: Bounds) {
         mutant: Mutant::None,
         bounds,
     };
-    let checker = protocol.checker().threads(2).spawn_bfs().join();
+    // A breadth-first search finds shorter counterexamples, but needs ten times the memory.
+    let checker = protocol.checker().threads(2).spawn_dfs().join();
     println!(
         "{mode:?} {bounds:?}: {} states",
         checker.unique_state_count()
