@@ -8,7 +8,9 @@ import pytest
 from harness.products import Product
 from upgrade.cluster import ASYNCHRONOUS
 
-from .cluster import BackupCluster
+pytest.register_assert_rewrite(f"{__package__}.cluster")
+
+from .cluster import BackupCluster  # noqa: E402
 
 
 @pytest.fixture
