@@ -19,13 +19,15 @@ from upgrade.cluster import DYNAMIC, UpgradeCluster, UpgradeNode, make_directory
 FINISH = ("restore", "--finish", "--force")
 REVERT = ("restore", "--revert", "--force")
 
-# Hangs for as long as the file `hold-COMMAND` or `hold-all` exists.
+# Hangs for as long as the file `hold-COMMAND` or `hold-all` exists. With `hold-listed`, a listing of the WAL hangs when it is complete.
 _WRAPPER = """#!/bin/sh
-for word in "$@" all; do
-    [ -e "{home}/hold-$word" ] || continue
-    : >"{home}/held-$word"
-    while [ -e "{home}/hold-$word" ]; do sleep 0.1; done
-done
+hold() {{
+    [ -e "{home}/hold-$1" ] || return 0
+    : >"{home}/held-$1"
+    while [ -e "{home}/hold-$1" ]; do sleep 0.1; done
+}}
+for word in "$@" all; do hold "$word"; done
+case " $* " in *" --recurse archive/"*) "{program}" "$@" && hold listed; exit ;; esac
 exec "{program}" "$@"
 """
 

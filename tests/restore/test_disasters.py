@@ -3,6 +3,7 @@
 import os
 import shutil
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psycopg
@@ -57,6 +58,29 @@ def test_a_restore_without_a_primary_has_every_commit(scratch_dir: Path, pgherd:
         cluster.run(*FINISH)
         cluster.assert_tables("a", "b")
         wait_until("the damaged data is removed", lambda: not (damaged / "base").exists())
+
+
+def test_a_correction_has_the_wal_that_is_archived_during_its_check(single: BackupCluster) -> None:
+    (node,) = single.nodes
+    too_early = single.mark("a")
+    node.write_segment()
+    single.mark("b")
+    damage_control_files(single)
+    node.binaries.hold("archive-push")
+    single.run(*too_early)
+    (saved,) = node.store_dir.parent.glob("backup/unarchived/*.partial")
+    # The agent's own survey hangs first, so that the next listing is that of the check.
+    node.binaries.hold("listed")
+    ThreadPoolExecutor().submit(node.backups)
+    node.binaries.wait_until_held("listed")
+    node.binaries.hold("listed")
+    with single.background(*LATEST) as command:
+        node.binaries.wait_until_held("listed")
+        node.binaries.release("archive-push")
+        wait_until("the saved WAL is archived", lambda: not saved.exists())
+        node.binaries.release("listed")
+        assert command.wait(120) == 0
+    single.assert_tables("a", "b")
 
 
 @pytest.mark.parametrize("case", ["removed", "overwritten", "new_volume"])

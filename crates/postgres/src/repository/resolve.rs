@@ -5,7 +5,7 @@
 //! to it. PostgreSQL itself would continue up to the next commit, and so replay the removal of files
 //! by a `DROP DATABASE`.
 
-use super::archive::local::Tail;
+use super::archive::local::{LocalFile, Tail};
 use super::archive::{Archive, History};
 use super::catalog::{Backup, Catalog};
 use super::records::{Kind, Record};
@@ -98,6 +98,9 @@ impl<'a> Contents<'a> {
 
     /// The member's own repository, with the WAL that it has not archived yet.
     pub fn with_local_wal(repository: &'a Repository<'a>, tail: Tail) -> Outcome<Self> {
+        // The agent removes a saved file after archiving it. If the archive were listed first, such
+        // a file could be in neither list, and the WAL would seem to end before it.
+        let saved = LocalFile::list(&repository.work.join(UNARCHIVED))?;
         let mut contents = Self::read(repository, &repository.postgres.data_dir)?;
         let wal = &mut contents.archive.files.dir;
         if !wal.exists()
@@ -110,7 +113,7 @@ impl<'a> Contents<'a> {
                 repository.download(name, to, &contents.system_dir()?)
             })?;
         }
-        contents.add_local(tail)?;
+        contents.add_local(saved, tail)?;
         Ok(contents)
     }
 
@@ -133,12 +136,11 @@ impl<'a> Contents<'a> {
         Ok(())
     }
 
-    fn add_local(&mut self, tail: Tail) -> Outcome<()> {
-        let saved = self.repository.work.join(UNARCHIVED);
+    fn add_local(&mut self, saved: Vec<LocalFile>, tail: Tail) -> Outcome<()> {
         let system_id = self.catalog.system_id;
         let rival = self
             .archive
-            .add_local((&saved, self.data_dir), system_id, tail)?;
+            .add_local((saved, self.data_dir), system_id, tail)?;
         let Some((name, local)) = rival else {
             return Ok(());
         };

@@ -5,6 +5,7 @@ use crate::data_dir::wal_files::{system_id_in, timeline_in};
 use crate::process::error::Outcome;
 use crate::server::{archive_status, files};
 use pgherd_types::{SystemId, WallTime};
+use std::fs::DirEntry;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -19,18 +20,54 @@ pub enum Tail {
     Partial,
 }
 
+/// What the index needs to know about a file, which may be removed once it is archived.
+pub struct LocalFile {
+    /// The name in the archive.
+    name: String,
+    path: PathBuf,
+    modified_at: WallTime,
+    /// The text of a timeline history file.
+    history: Option<String>,
+}
+
+impl LocalFile {
+    /// The files of a directory in which they have their names in the archive.
+    pub fn list(dir: &Path) -> Outcome<Vec<Self>> {
+        let read = |it: &DirEntry| Self::read(&it.file_name().to_string_lossy(), &it.path());
+        let entries = files::entries(dir)?;
+        entries
+            .iter()
+            .filter_map(|it| read(it).transpose())
+            .collect()
+    }
+
+    fn read(name: &str, path: &Path) -> Outcome<Option<Self>> {
+        let Some(metadata) = files::metadata(path)? else {
+            return Ok(None);
+        };
+        let history = match name.ends_with(".history") {
+            true => files::read(path)?,
+            false => None,
+        };
+        Ok(Some(Self {
+            name: name.to_owned(),
+            path: path.to_owned(),
+            modified_at: WallTime(metadata.mtime() * 1000),
+            history: history.map(|it| String::from_utf8_lossy(&it).into_owned()),
+        }))
+    }
+}
+
 impl Archive {
-    /// `saved` has files under their names in the archive. If the index already has a partial copy of
-    /// the last segment, returns its name and the local file, which the caller must compare.
+    /// Adds the saved files and those in `pg_wal`. If the index already has a partial copy of the
+    /// last segment, returns its name and the local file, which the caller must compare.
     pub fn add_local(
         &mut self,
-        (saved, data_dir): (&Path, &Path),
+        (saved, data_dir): (Vec<LocalFile>, &Path),
         system_id: SystemId,
         tail: Tail,
     ) -> Outcome<Option<(String, PathBuf)>> {
-        for entry in files::entries(saved)? {
-            self.add_file(&entry.file_name().to_string_lossy(), &entry.path())?;
-        }
+        saved.into_iter().for_each(|it| self.insert_local(it));
         let mut written = self.files.written()?;
         written.retain(|(timeline, number)| {
             system_id_in(&self.files.path(*timeline, *number))
@@ -86,27 +123,28 @@ impl Archive {
         self.add_file(name, path)
     }
 
-    /// A file that the index already has is skipped.
     fn add_file(&mut self, name: &str, path: &Path) -> Outcome<()> {
-        let Some((timeline, metadata)) = timeline_in(name).zip(files::metadata(path)?) else {
-            return Ok(());
-        };
-        let at = WallTime(metadata.mtime() * 1000);
-        let is_new = if name.ends_with(".history") {
-            let is_new = self
-                .timelines
-                .get(&timeline)
-                .is_none_or(|it| it.created_at.is_none());
-            if let Some(text) = files::read(path)?.filter(|_| is_new) {
-                self.add_history(name, &String::from_utf8_lossy(&text), at);
-            }
-            is_new
-        } else {
-            self.insert_segment(name, at)
-        };
-        if is_new {
-            self.local.insert(name.to_owned(), path.to_owned());
+        if let Some(file) = LocalFile::read(name, path)? {
+            self.insert_local(file);
         }
         Ok(())
+    }
+
+    /// A file that the index already has is skipped.
+    fn insert_local(&mut self, file: LocalFile) {
+        let is_new = match &file.history {
+            Some(text) => {
+                let known = timeline_in(&file.name).and_then(|it| self.timelines.get(&it));
+                let is_new = known.is_none_or(|it| it.created_at.is_none());
+                if is_new {
+                    self.add_history(&file.name, text, file.modified_at);
+                }
+                is_new
+            }
+            None => self.insert_segment(&file.name, file.modified_at),
+        };
+        if is_new {
+            self.local.insert(file.name, file.path);
+        }
     }
 }

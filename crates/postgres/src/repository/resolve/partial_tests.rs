@@ -63,7 +63,8 @@ fn the_index_has_the_longer_copy() {
                 data_dir,
                 skeleton: None,
             };
-            contents.add_local(Tail::Partial).unwrap();
+            let saved = LocalFile::list(&unarchived_wal::dir(server)).unwrap();
+            contents.add_local(saved, Tail::Partial).unwrap();
             assert!(fs::read(&contents.archive.local[PARTIAL]).unwrap() == segment(3));
 
             let download = |_: &str, to: &Path| fs::write(to, segment(local)).tried(String::new);
