@@ -2,20 +2,17 @@
 
 use crate::report::slow_network;
 use crate::state::requests::{LEASE, LOCK, RELEASE};
+use crate::state::server_history::TimedState;
 use crate::{Reason, View, steps};
 
 use alloc::vec::Vec;
-use pgherd_types::{Disk, Error, Instant, MemberName, PostgresState, SlowNetwork, err};
+use core::time::Duration;
+use pgherd_types::{Disk, Error, Instant, MemberName, RunningServer, SlowNetwork, err};
 
 /// Every member reads every member key. The log and `/patroni` have the full text.
 const TROUBLE_CHARS_MAX: usize = 1000;
-fn warm_standby() -> Error {
-    err!(
-        "PostgreSQL accepts no read-only sessions yet, but can replicate and be promoted",
-        hint = "wait for the end of the primary's transactions that have more than 64 \
-                subtransactions or lock a system catalog"
-    )
-}
+/// An ordinary start can wait for the primary's next snapshot, which is logged every 15 s.
+const WARM_STANDBY_REPORT_DELAY: Duration = Duration::from_secs(20);
 
 /// The most important problem, for `pgherd_reason` in the member key.
 pub fn first(view: &View, reason: &Reason, now: Instant) -> Option<Error> {
@@ -41,13 +38,13 @@ fn publishable(
     reason: &Reason,
     now: Instant,
 ) -> impl Iterator<Item = (&'static str, Error)> {
-    let server = || server_trouble(view.postgres.get()?);
     let found = [
         (
             "server",
             trouble(view, reason)
                 .or_else(|| dcs_trouble(view, now))
-                .or_else(server),
+                .or_else(|| server_trouble(view.serving()?))
+                .or_else(|| warm_standby(view, now)),
         ),
         ("disk", disk_trouble(view)),
         (
@@ -102,8 +99,7 @@ fn trouble(view: &View, reason: &Reason) -> Option<Error> {
 }
 
 /// The most important problem of a running server.
-fn server_trouble(postgres: &PostgresState) -> Option<Error> {
-    let serving = postgres.serving()?;
+fn server_trouble(serving: &RunningServer) -> Option<Error> {
     let next_start = || {
         let cause = serving.refuses_restart.as_ref()?;
         Some(err!(
@@ -119,7 +115,17 @@ fn server_trouble(postgres: &PostgresState) -> Option<Error> {
         .or(serving.stream_error.clone())
         .or_else(next_start)
         .or_else(replays)
-        .or_else(|| postgres.is_warm_standby().then(warm_standby))
+}
+
+fn warm_standby(view: &View, now: Instant) -> Option<Error> {
+    let since = view.server.since(TimedState::WarmStandby)?;
+    (now >= since + WARM_STANDBY_REPORT_DELAY).then(|| {
+        err!(
+            "PostgreSQL accepts no read-only sessions yet, but can replicate and be promoted",
+            hint = "wait for the end of the primary's transactions that have more than 64 \
+                    subtransactions or lock a system catalog"
+        )
+    })
 }
 
 /// A stalled write in PostgreSQL, or else the first disk problem.
@@ -144,4 +150,19 @@ fn dcs_trouble(view: &View, now: Instant) -> Option<Error> {
             LEASE | "members" => None,
             _ => Some(err!("{store} refuses the key {key}", source = cause)),
         })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::*;
+
+    #[test]
+    fn a_warm_standby_is_reported_only_if_it_remains_one() {
+        let (view, now) = replica().warm().build();
+        let reason = crate::decide(&view, now).reason;
+        let trouble = |seconds| first(&view, &reason, now.mono + Duration::from_secs(seconds));
+        assert_eq!(trouble(15), None);
+        assert!(trouble(20).is_some_and(|it| it.cause().contains("no read-only sessions")));
+    }
 }

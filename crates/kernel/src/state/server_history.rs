@@ -20,6 +20,8 @@ pub enum TimedState {
     Archiving,
     /// A standby has paused replay because of a parameter.
     ReplayBlocked,
+    /// A standby is consistent, but accepts no sessions.
+    WarmStandby,
 }
 
 impl TimedState {
@@ -31,10 +33,8 @@ impl TimedState {
             Server::Running(running) | Server::Refusing(running) => {
                 running.replay_held_up.as_ref().map(|_| Self::ReplayBlocked)
             }
-            Server::Stopping
-            | Server::Orphaned
-            | Server::Unresponsive(_)
-            | Server::WarmStandby(_) => None,
+            Server::WarmStandby(_) => Some(Self::WarmStandby),
+            Server::Stopping | Server::Orphaned | Server::Unresponsive(_) => None,
         }
     }
 }
