@@ -191,6 +191,10 @@ fn a_promotion_keeps_the_commits_that_only_a_replica_of_the_standby_leader_has()
     let (mut near, mut far, ahead) = pair(1);
     let behind = 1 - ahead;
     await_row(&far.nodes[behind], 1);
+    // A demotion can leave such a key, which would exclude the member with more WAL.
+    configure(&far, json!({"synchronous_mode": true}));
+    let outdated = json!({"leader": far.nodes[behind].name, "sync_standby": "replaced"});
+    far.keys().put("sync", outdated.to_string().as_bytes(), 0);
     assert!(far.nodes[behind].terminate().success());
     near.nodes[0].sql("INSERT INTO far VALUES (2)");
     await_row(&far.nodes[ahead], 2);

@@ -530,6 +530,19 @@ fn a_standby_leader_is_not_promoted_beside_an_eligible_member_with_more_wal() {
 }
 
 #[test]
+fn the_standby_leader_deletes_a_sync_key_from_before_the_demotion() {
+    let deletes = |case: Case| {
+        let case = follows_remote(standby(case));
+        let writes = case.decide().1.upkeep.writes;
+        (writes.iter()).any(|it| matches!(it, DcsWrite::DropSync { .. }))
+    };
+    let with_key = |case: Case| case.with_sync_standbys(SyncMode::On, 0, &["b"]);
+    assert!(deletes(with_key(replica().locked())));
+    assert!(!deletes(with_key(replica())));
+    assert!(!deletes(replica().locked()));
+}
+
+#[test]
 fn a_promotion_skips_a_timeline_that_a_member_has_replayed_but_not_published() {
     let case =
         standby(replica().locked()).with_server(|it| (it.upstream, it.streaming) = (None, false));

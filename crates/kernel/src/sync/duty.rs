@@ -27,16 +27,18 @@ pub const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The step that is due now; `None` means waiting for new observations.
 pub fn due(view: &View, now: Instant) -> Option<SyncStep> {
     let (cluster, running) = (view.cluster.get()?, view.controllable()?);
-    let standby_leader = running.in_recovery && view.settings.standby_cluster.is_some();
     if !view.leads(now)
         || view.operation.is_some()
         || view.dcs_lost_since.is_some()
-        || standby_leader
-        || (running.in_recovery && !view.promotion.approved)
+        || key_pending(view, now)
     {
         return None;
     }
-    if key_pending(view, now) || names_pending(view, now) {
+    if running.in_recovery && view.settings.standby_cluster.is_some() {
+        // A key from before the demotion would restrict the election after the next promotion.
+        return (cluster.sync.revision()).map(|seen| SyncStep::DeleteKey { seen });
+    }
+    if (running.in_recovery && !view.promotion.approved) || names_pending(view, now) {
         return None;
     }
     if let Some(names) = &view.sync.ordered {
