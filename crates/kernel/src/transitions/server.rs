@@ -2,7 +2,7 @@
 
 use crate::lineage::lost_wal;
 use crate::slots::direct_sources;
-use crate::state::bypassed_sources::Source;
+use crate::state::bypassed_sources::{BypassedSources, Source};
 use crate::state::server_history::ServedAs;
 use crate::state::unreplicated::UnreplicatedCommits;
 use crate::state::view::{FinishedOperation, Seen, View};
@@ -108,19 +108,21 @@ impl View {
         let Some(cluster) = self.cluster.get() else {
             return;
         };
-        let source = |name: MemberName| {
-            let names = StandbyNames::read(&running.sync.names).names;
-            let synchronous = || {
-                let members = cluster.other_members(&self.me.name);
-                members.filter(|it| names.contains(&SyncName::from(&it.name)))
-            };
-            Source {
-                is_substituted: synchronous().any(|it| it.replicates_from() == Some(name.as_str())),
-                is_leaving: synchronous().any(|it| it.name == name && it.doc.tags.nosync),
-                name,
-            }
+        let mut sources = direct_sources(cluster, &self.me.name).peekable();
+        if running.in_recovery || sources.peek().is_none() {
+            self.bypassed_sources = BypassedSources::default();
+            return;
+        }
+        let names = StandbyNames::read(&running.sync.names).names;
+        let synchronous = || {
+            let members = cluster.other_members(&self.me.name);
+            members.filter(|it| names.contains(&SyncName::from(&it.name)))
         };
-        let sources = direct_sources(cluster, &self.me.name).filter(|_| !running.in_recovery);
+        let source = |name: MemberName| Source {
+            is_substituted: synchronous().any(|it| it.replicates_from() == Some(name.as_str())),
+            is_leaving: synchronous().any(|it| it.name == name && it.doc.tags.nosync),
+            name,
+        };
         let rows = self.sync.streaming_standbys(running, at);
         self.bypassed_sources
             .observed(sources.map(source), &rows, at);
