@@ -4,7 +4,7 @@
 //! indefinitely. Its standbys receive no WAL meanwhile, so none of them can replace it as the
 //! synchronous standby. The leader therefore lists such a source in its own member key, and those
 //! standbys stream from the leader. If one of them has become synchronous, it returns to the source
-//! only after it has been replaced, so that commits are always replicated.
+//! after its replacement, or after a timeout.
 
 use crate::sync::StandbyRow;
 use alloc::collections::BTreeMap;
