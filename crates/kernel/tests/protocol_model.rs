@@ -109,6 +109,7 @@ impl Model for Protocol {
         let mut next = state.clone();
         self.act(&mut next, action);
         next.acknowledge();
+        self.forget_unusable_keys(&mut next);
         (next != *state).then_some(next)
     }
 

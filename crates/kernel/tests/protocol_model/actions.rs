@@ -176,6 +176,17 @@ impl Protocol {
         cluster.put(key);
     }
 
+    /// Merges equivalent states. A standby cannot acquire the lock with an outdated key, so the
+    /// contents of that key do not matter, and it may as well read the current one at once. On
+    /// Kubernetes, the first write of an acquisition does not compare the key.
+    pub fn forget_unusable_keys(&self, cluster: &mut Cluster) {
+        if self.bounds.kubernetes || self.mutant == Mutant::CompareForgotten {
+            return;
+        }
+        let is_outdated = |node: &&mut Node| node.role == Role::Standby && node.stale.is_some();
+        cluster.nodes.iter_mut().filter(is_outdated).for_each(read);
+    }
+
     pub fn act(&self, cluster: &mut Cluster, action: Action) {
         match action {
             Action::Early(action) => self.act_early(cluster, action),
