@@ -69,17 +69,18 @@ def test_a_correction_has_the_wal_that_is_archived_during_its_check(single: Back
     node.binaries.hold("archive-push")
     single.run(*too_early)
     (saved,) = node.store_dir.parent.glob("backup/unarchived/*.partial")
-    # The agent's own survey hangs first, so that the next listing is that of the check.
-    node.binaries.hold("listed")
-    ThreadPoolExecutor().submit(node.backups)
-    node.binaries.wait_until_held("listed")
-    node.binaries.hold("listed")
-    with single.background(*LATEST) as command:
+    with ThreadPoolExecutor() as pool:
+        # The agent's survey of the repository hangs first, so that the next listing is that of the check.
+        node.binaries.hold("listed")
+        pool.submit(node.backups)
         node.binaries.wait_until_held("listed")
-        node.binaries.release("archive-push")
-        wait_until("the saved WAL is archived", lambda: not saved.exists())
-        node.binaries.release("listed")
-        assert command.wait(120) == 0
+        node.binaries.hold("listed")
+        with single.background(*LATEST) as command:
+            node.binaries.wait_until_held("listed")
+            node.binaries.release("archive-push")
+            wait_until("the saved WAL is archived", lambda: not saved.exists())
+            node.binaries.release("listed")
+            assert command.wait(120) == 0
     single.assert_tables("a", "b")
 
 
