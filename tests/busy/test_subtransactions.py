@@ -124,5 +124,22 @@ def test_an_unreachable_archive_does_not_block_the_vote_of_such_a_standby(cluste
     cluster.assert_recovers()
 
 
+@variants("quorum")
+def test_a_cascading_replica_bypasses_a_source_without_sessions(cluster, monkeypatch) -> None:
+    primary = cluster.bootstrap()
+    source, replica = cluster.others(primary)
+    config = cluster.node_config(replica) | {"tags": {"replicatefrom": source.name}}
+    monkeypatch.setattr(cluster, "node_config", lambda _: config)
+    replica.write_config()
+    cluster.run("reload", "test", replica.name, "--force")
+    wait_until("the replica cascades", lambda: replica.name in source.streaming_standbys())
+    with batch_job(cluster, primary):
+        crash_backend(source)
+        wait_until("the source reports that it remains a warm standby", lambda: "no read-only sessions" in cluster.key(f"members/{source.name}"))
+        assert replica.name in primary.streaming_standbys()
+        assert replica in cluster.synchronous_standbys()
+    wait_until("the replica returns to its source", lambda: replica.name in source.streaming_standbys())
+
+
 def is_warm(member: dict[str, object]) -> bool:
     return (member["state"], member.get("replication_state")) == ("starting", "streaming")

@@ -127,16 +127,18 @@ mod tests {
     }
 
     #[test]
-    fn a_source_that_stays_stopped_is_replaced_by_the_leader() {
-        let stopped = |trouble: Option<&str>| {
+    fn a_source_that_a_problem_keeps_from_running_is_replaced_by_the_leader() {
+        let upstream = |state: &str, trouble: Option<&str>| {
             let case = with_source(Role::Replica, None).with_cluster(|cluster| {
                 let source = &mut cluster.members.get_mut(&"c".into()).unwrap().doc;
-                (source.state, source.trouble) = ("stopped".into(), trouble.map(Into::into));
+                (source.state, source.trouble) = (state.into(), trouble.map(Into::into));
             });
-            case.with_server(|server| server.upstream = Some(("c".into(), 5432)))
+            upstream_of(case.with_server(|server| server.upstream = Some(("c".into(), 5432))))
         };
-        assert_eq!(upstream_of(stopped(None)), "c");
-        assert_eq!(upstream_of(stopped(Some("diverged"))), "b");
+        assert_eq!(upstream("stopped", None), "c");
+        assert_eq!(upstream("stopped", Some("diverged")), "b");
+        assert_eq!(upstream("starting", Some("no sessions")), "b");
+        assert_eq!(upstream("running", Some("full disk")), "c");
     }
 
     #[test]

@@ -8,15 +8,15 @@ use pgherd_types::{
 };
 
 /// Is this member a standby that others can stream from, now or after a restart? One whose
-/// service is stopping is not, nor one that stays stopped because of a problem such as divergence,
-/// nor one that the leader's WAL does not reach.
+/// service is stopping is not, nor one that a problem such as divergence keeps from running, nor
+/// one that the leader has bypassed.
 pub(crate) fn can_cascade(cluster: &Cluster, source: &Member) -> bool {
     let doc = &source.doc;
-    let stays_stopped = doc.state == ServerPhase::Stopped.as_str() && doc.trouble.is_some();
+    let stays_down = !doc.is_running() && doc.trouble.is_some();
     let leader = cluster.leader_member();
     let is_bypassed = leader.is_some_and(|it| it.doc.bypassed_sources.contains(&source.name));
     doc.role == Some(Role::Replica)
-        && !(stays_stopped || is_bypassed || doc.shutting_down || doc.has_foreign_data)
+        && !(stays_down || is_bypassed || doc.shutting_down || doc.has_foreign_data)
 }
 
 /// The sources of cascading standbys that should themselves stream from the primary. A source

@@ -1,4 +1,4 @@
-//! The sources of cascading standbys that this primary's WAL does not reach, or soon will not.
+//! The sources of cascading standbys that do not pass on this primary's WAL, or soon will not.
 //!
 //! The member key of a failed source remains for up to `ttl`, and that of a partitioned one
 //! indefinitely. Its standbys receive no WAL meanwhile, so none of them can replace it as the
@@ -20,6 +20,8 @@ const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A member that should stream from this primary, and that other members cascade from.
 pub struct Source {
     pub name: MemberName,
+    /// A warm standby receives WAL, but cannot send any.
+    pub rejects_connections: bool,
     /// Commits wait for one of the members that should cascade from it.
     pub is_substituted: bool,
     /// It is synchronous and has requested its release, usually in order to stop.
@@ -76,7 +78,7 @@ impl BypassedSources {
                 self.stalled_at.insert(source.name.clone(), lsn);
             }
             let state = before.states.get(&source.name).copied();
-            let state = match streams {
+            let state = match streams && !source.rejects_connections {
                 _ if source.is_leaving => Some(State::Bypassed),
                 true => connected(state, &source, at),
                 false => Some(disconnected(state, &source, at)),

@@ -92,6 +92,13 @@ fn a_synchronous_source_that_requests_its_release_is_bypassed_at_once() {
 }
 
 #[test]
+fn a_source_that_receives_wal_but_accepts_no_connections_is_bypassed() {
+    let warm = || streaming(1000).with_member("b", |doc| doc.state = "starting".into());
+    let expected = ["cascades", "cascades", "direct"];
+    assert_eq!(roles([warm(), warm(), warm()], 2), expected);
+}
+
+#[test]
 fn only_a_source_that_should_stream_from_this_primary_is_bypassed() {
     let cases: [fn() -> Case; 4] = [
         primary,
