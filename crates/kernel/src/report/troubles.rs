@@ -121,9 +121,9 @@ fn warm_standby(view: &View, now: Instant) -> Option<Error> {
     let since = view.server.since(TimedState::WarmStandby)?;
     (now >= since + WARM_STANDBY_REPORT_DELAY).then(|| {
         err!(
-            "PostgreSQL accepts no read-only sessions yet, but can replicate and be promoted",
-            hint = "wait for the end of the primary's transactions that have more than 64 \
-                    subtransactions or lock a system catalog"
+            "PostgreSQL accepts no read-only sessions yet, which does not prevent a promotion",
+            hint = "wait until it has replayed the end of the primary's transactions that have \
+                    more than 64 subtransactions or lock a system catalog"
         )
     })
 }
