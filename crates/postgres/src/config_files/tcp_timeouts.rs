@@ -5,16 +5,16 @@
 //! the member's slot and name. They cannot be shortened as safely, because they also expire while a
 //! process is busy.
 //!
-//! An asynchronous standby cluster keeps the long timeouts, because a proxy in front of its source
-//! may reject `options`.
+//! A standby cluster sets only the standby's timeouts, because a proxy in front of its source may
+//! reject `options`. They also limit the attempt to connect to a failed host in a list.
 
 use crate::settings::server_config::ServerConfig;
 use pgherd_sql_client::conninfo;
 use std::collections::BTreeMap;
 
-/// `options` configures the walsender's socket.
-const KEYWORDS: &str = " keepalives_idle=4 keepalives_interval=2 keepalives_count=3 \
-    tcp_user_timeout=10000 options='-c tcp_keepalives_idle=4 -c tcp_keepalives_interval=2 \
+const RECEIVER_KEYWORDS: &str =
+    " keepalives_idle=4 keepalives_interval=2 keepalives_count=3 tcp_user_timeout=10000";
+const SENDER_KEYWORDS: &str = " options='-c tcp_keepalives_idle=4 -c tcp_keepalives_interval=2 \
     -c tcp_keepalives_count=3 -c tcp_user_timeout=10000'";
 /// Before this version, a change of `primary_conninfo` needs a restart.
 const SINCE: u32 = 13;
@@ -34,20 +34,53 @@ pub(crate) fn add(
     major_version: u32,
 ) {
     let is_set = |name: &&str| config.parameters.contains_key(*name) || section.contains_key(*name);
-    let interrupts = kept.is_some_and(|text| !text.contains(&KEYWORDS.replace('\'', "''")));
-    let applies = (config.is_synchronous || config.standby_cluster.is_none())
-        && major_version >= SINCE
-        && !DISABLED_BY.iter().any(is_set)
-        && (config.is_strict || !interrupts);
+    let applies = major_version >= SINCE && !DISABLED_BY.iter().any(is_set);
+    let may_add = |keywords: &&str| {
+        config.is_strict || kept.is_none_or(|text| text.contains(&keywords.replace('\'', "''")))
+    };
+    let sender = (config.standby_cluster.is_none()).then_some(SENDER_KEYWORDS);
     if let Some(text) = section.get_mut("primary_conninfo")
         && applies
         && !text.is_empty()
         && !conninfo::parse(text).contains_key("options")
     {
-        text.push_str(KEYWORDS);
+        let wanted = [RECEIVER_KEYWORDS].into_iter().chain(sender);
+        text.extend(wanted.filter(may_add));
     }
 }
 
 pub(crate) fn strip(conninfo: &str) -> String {
-    conninfo.replace(KEYWORDS, "")
+    (conninfo.replace(RECEIVER_KEYWORDS, "")).replace(SENDER_KEYWORDS, "")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use pgherd_dynamic_config::DynamicConfig;
+
+    fn conninfo(is_standby_cluster: bool, kept: Option<&str>) -> String {
+        let source = DynamicConfig::first(r#"{"standby_cluster": {"host": "a"}}"#).unwrap();
+        let config = ServerConfig {
+            standby_cluster: source.standby_cluster.filter(|_| is_standby_cluster),
+            ..ServerConfig::default()
+        };
+        let mut section = BTreeMap::from([("primary_conninfo".to_owned(), "host=a".to_owned())]);
+        add(&mut section, &config, kept, SINCE);
+        section.into_values().collect()
+    }
+
+    #[test]
+    fn a_standby_cluster_sets_only_the_timeouts_of_the_standby() {
+        let text = conninfo(true, None);
+        assert!(text.contains(" tcp_user_timeout=") && !text.contains("options"));
+        assert!(conninfo(false, None).contains("options"));
+        assert_eq!(strip(&text), "host=a");
+    }
+
+    #[test]
+    fn a_standby_that_keeps_its_upstream_is_not_disconnected_to_add_timeouts() {
+        let before_promotion = conninfo(true, None);
+        assert_eq!(conninfo(false, Some(&before_promotion)), before_promotion);
+        assert_eq!(conninfo(true, Some("host=a")), "host=a");
+    }
 }

@@ -33,8 +33,6 @@ pub struct ServerConfig {
     pub overlays: BTreeMap<RoleClass, Overlay>,
     /// Set if this cluster is a standby cluster: its leader streams from another cluster.
     pub standby_cluster: Option<StandbySection>,
-    /// A synchronous mode is in effect.
-    pub is_synchronous: bool,
     /// `synchronous_mode_strict`.
     pub is_strict: bool,
     /// Standbys stream through replication slots.
@@ -126,7 +124,6 @@ impl ServerConfig {
             pg_hosts: local_or(&options.pg_hosts, &shared.pg_hosts),
             recovery,
             overlays: overlays(options, &shared.roles, findings),
-            is_synchronous: settings.sync_mode() != SyncMode::Off,
             is_strict: settings.sync.strict,
             use_slots: settings.use_slots,
             logical_slots: settings.slots.logical().next().is_some(),
