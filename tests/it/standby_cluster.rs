@@ -392,3 +392,18 @@ fn a_site_starts_no_primary_beside_one_on_an_earlier_timeline() {
         node.logged_since(mark, "this site starts no primary")
     });
 }
+
+#[test]
+fn an_unreachable_host_does_not_hide_the_primary_of_the_other_site() {
+    let (mut near, far, leader) = pair(1);
+    let site = json!({"host": "127.0.0.2,127.0.0.1", "port": far.nodes[leader].pg_port});
+    configure(&near, json!({"remote_site": site}));
+    near.nodes[0].terminate();
+    far.run(leader, &["promote-cluster", "--force"]);
+    let node = &mut near.nodes[0];
+    let mark = node.log_mark();
+    node.start();
+    eventually(PATIENCE, "a repeated check finds the primary", || {
+        node.logged_since(mark, "keeps failing: the other site has taken over")
+    });
+}

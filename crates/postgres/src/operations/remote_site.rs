@@ -28,41 +28,40 @@ pub async fn check_remote_site(
             primary_timeline(server, (host, site.port), system_id),
         )
     };
-    for (host, response) in hosts.clone().zip(join_all(hosts.map(query)).await) {
-        let (evidence, is_certain) = match response {
-            // This site may have reserved a later timeline while it was failing.
-            Ok(Some(theirs)) => (
-                format!("{host} is a primary on timeline {theirs}"),
-                theirs > timeline,
-            ),
-            // Either site may have changed the password.
-            Err(error) if error.is_wrong_password() => {
-                (format!("{host} has another superuser password"), false)
-            }
-            Err(_) if was_promoted => (
-                format!("the last check has failed, and {host} is unreachable now"),
-                false,
-            ),
-            Err(error) => {
-                log::info!(
-                    "could not check whether {host} at the other site has been promoted: {error}"
-                );
-                continue;
-            }
-            Ok(None) => continue,
-        };
-        if !is_certain {
-            bail!(
-                "the other site may have taken over, so this site starts no primary: {evidence}",
-                hint = "find out which site has the latest commits, and run pgherd demote-cluster at the other one; to skip this check, remove remote_site with pgherd edit-config"
-            );
+    let responses = hosts.clone().zip(join_all(hosts.map(query)).await);
+    let findings = responses.filter_map(|(host, response)| match response {
+        // This site may have reserved a later timeline while it was failing.
+        Ok(Some(theirs)) => Some((
+            format!("{host} is a primary on timeline {theirs}"),
+            theirs > timeline,
+        )),
+        // Either site may have changed the password.
+        Err(error) if error.is_wrong_password() => {
+            Some((format!("{host} has another superuser password"), false))
         }
-        bail!(
+        Err(_) if was_promoted => Some((
+            format!("the last check has failed, and {host} is unreachable now"),
+            false,
+        )),
+        Err(error) => {
+            log::info!(
+                "could not check whether {host} at the other site has been promoted: {error}"
+            );
+            None
+        }
+        Ok(None) => None,
+    });
+    match findings.min_by_key(|(_, is_certain)| !is_certain) {
+        Some((evidence, true)) => bail!(
             "the other site has taken over, so this site starts no primary: {evidence}",
             hint = "run pgherd demote-cluster; if this site must be the primary, remove remote_site with pgherd edit-config"
-        );
+        ),
+        Some((evidence, false)) => bail!(
+            "the other site may have taken over, so this site starts no primary: {evidence}",
+            hint = "find out which site has the latest commits, and run pgherd demote-cluster at the other one; to skip this check, remove remote_site with pgherd edit-config"
+        ),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 /// `None` for a standby, and for a server of another system.
