@@ -58,16 +58,10 @@ fn of_replication(observed: &Observed, local_commits: &[LocalCommits]) -> Verdic
         (true, Some(_)) if settings.sync.strict => {
             safe("commits wait until a synchronous standby is available")
         }
-        (true, Some(_))
-            if observed
-                .sync_key()
-                .is_some_and(|it| !it.standbys.is_empty()) =>
-        {
-            at_risk(
-                "no synchronous standby is available; commits wait until it returns, is replaced or \
+        (true, Some(leader)) if awaits_standby(observed, leader) => at_risk(
+            "no synchronous standby is available; commits wait until it returns, is replaced or \
              is dropped",
-            )
-        }
+        ),
         (true, Some(_)) => {
             at_risk("no synchronous standby is available, so commits may exist only on the primary")
         }
@@ -76,6 +70,13 @@ fn of_replication(observed: &Observed, local_commits: &[LocalCommits]) -> Verdic
              lose data",
         ),
     }
+}
+
+/// After a promotion, commits can wait for a standby that the `sync` key does not list.
+fn awaits_standby(observed: &Observed, leader: &ObservedMember) -> bool {
+    let names = leader.key.doc.sync_names.as_deref();
+    names.is_some_and(|it| !it.is_empty())
+        || (observed.sync_key()).is_some_and(|it| !it.standbys.is_empty())
 }
 
 fn asynchronous(observed: &Observed) -> Verdict {

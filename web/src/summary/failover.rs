@@ -40,7 +40,8 @@ pub fn verdict(
     let successors = candidates.join(" or ");
     if successors.is_empty() {
         let cause = no_successor(observed, prediction);
-        return Verdict::new(level, Answer::No, cause.with_hints(last_resort(observed)));
+        let hint = last_resort(observed, conditions);
+        return Verdict::new(level, Answer::No, cause.with_hints(hint));
     }
     if let (Some(status), Some(leader)) = (observed.store, observed.serving_leader())
         && store::depends_on(status, leader.name())
@@ -164,8 +165,9 @@ fn no_successor(observed: &Observed, prediction: &Explanation) -> Error {
     err!("no replica can take over ({})", causes.join("; "))
 }
 
-/// If no member serves writes: the hint for a manual failover to the most advanced standby.
-fn last_resort(observed: &Observed) -> Option<String> {
+/// If no member serves writes: the hint for a manual failover to the most advanced standby. That
+/// would not skip an operation that keeps failing, such as the check of the other site.
+fn last_resort(observed: &Observed, conditions: &[Reported]) -> Option<String> {
     let candidates = observed
         .standbys()
         .filter(|it| it.key.doc.is_eligible() && unavailability(observed, it).is_none());
@@ -176,7 +178,9 @@ fn last_resort(observed: &Observed) -> Option<String> {
         .cluster
         .failover_command(&observed.status.settings, &best.name);
     let hint = format!("if the primary is lost, accept possible data loss with {command}");
-    observed.serving_leader().is_none().then_some(hint)
+    let is_blocked =
+        |it: &Reported| *it.member == best.name && it.condition.id == "operation_failing";
+    (observed.serving_leader().is_none() && !conditions.iter().any(is_blocked)).then_some(hint)
 }
 
 fn is_asynchronous(member: &ObservedMember) -> bool {

@@ -278,6 +278,33 @@ fn commits_are_safe_only_while_they_wait_for_a_standby() {
 }
 
 #[test]
+fn commits_are_said_to_wait_for_a_standby_that_only_the_parameter_lists() {
+    let text = |names: &str| {
+        let mut case = Case::new().synchronous(SyncMode::On, 0, &[]);
+        let leader = case.cluster().members.get_mut(&"pg1".into()).unwrap();
+        leader.doc.sync_names = Some(names.into());
+        case.summary().data_loss.text.to_string()
+    };
+    assert!(text("pg2").contains("commits wait"));
+    assert!(text("").contains("only on the primary"));
+}
+
+#[test]
+fn no_manual_failover_is_recommended_to_a_member_whose_operation_keeps_failing() {
+    let recommends = |conditions: Value| {
+        let fields = json!({"pgherd": {"conditions": conditions}});
+        let mut case = Case::new().unreachable("pg1").unreachable("pg2");
+        case.reasons = [("pg2", "LagTooLarge"), ("pg3", "LagTooLarge")];
+        let verdict = case.reports("pg3", fields).summary().failover;
+        verdict.text.to_string().contains("--candidate pg3")
+    };
+    let failing =
+        json!({"id": "operation_failing", "severity": "warning", "cause": "", "remedy": ""});
+    assert!(recommends(json!([])));
+    assert!(!recommends(json!([failing])));
+}
+
+#[test]
 fn a_subscription_is_reported_even_if_only_a_standby_responds() {
     let setting = json!({"scope": "subscription", "name": "s", "database": "d", "level": "off"});
     let summary = Case::new()
