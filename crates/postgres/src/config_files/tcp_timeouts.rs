@@ -38,12 +38,12 @@ pub(crate) fn add(
     let may_add = |keywords: &&str| {
         config.is_strict || kept.is_none_or(|text| text.contains(&keywords.replace('\'', "''")))
     };
-    let sender = (config.standby_cluster.is_none()).then_some(SENDER_KEYWORDS);
     if let Some(text) = section.get_mut("primary_conninfo")
         && applies
         && !text.is_empty()
-        && !conninfo::parse(text).contains_key("options")
     {
+        let has_options = conninfo::parse(text).contains_key("options");
+        let sender = (config.standby_cluster.is_none() && !has_options).then_some(SENDER_KEYWORDS);
         let wanted = [RECEIVER_KEYWORDS].into_iter().chain(sender);
         text.extend(wanted.filter(may_add));
     }
@@ -75,6 +75,17 @@ mod tests {
         assert!(text.contains(" tcp_user_timeout=") && !text.contains("options"));
         assert!(conninfo(false, None).contains("options"));
         assert_eq!(strip(&text), "host=a");
+    }
+
+    #[test]
+    fn other_options_do_not_prevent_the_timeouts_of_the_standby() {
+        let text = "host=a,b options='-c default_transaction_read_only=off'";
+        let mut section = BTreeMap::from([("primary_conninfo".to_owned(), text.to_owned())]);
+        add(&mut section, &ServerConfig::default(), None, SINCE);
+        assert_eq!(
+            section["primary_conninfo"],
+            format!("{text}{RECEIVER_KEYWORDS}")
+        );
     }
 
     #[test]
