@@ -166,7 +166,7 @@ fn no_successor(observed: &Observed, prediction: &Explanation) -> Error {
 }
 
 /// If no member serves writes: the hint for a manual failover to the most advanced standby. That
-/// would not skip an operation that keeps failing, such as the check of the other site.
+/// would not skip an operation that keeps failing there, nor any member's check of the other site.
 fn last_resort(observed: &Observed, conditions: &[Reported]) -> Option<String> {
     let candidates = observed
         .standbys()
@@ -178,8 +178,10 @@ fn last_resort(observed: &Observed, conditions: &[Reported]) -> Option<String> {
         .cluster
         .failover_command(&observed.status.settings, &best.name);
     let hint = format!("if the primary is lost, accept possible data loss with {command}");
-    let is_blocked =
-        |it: &Reported| *it.member == best.name && it.condition.id == "operation_failing";
+    let has_other_site = observed.status.settings.remote_site.is_some();
+    let is_blocked = |it: &Reported| {
+        it.condition.id == "operation_failing" && (*it.member == best.name || has_other_site)
+    };
     (observed.serving_leader().is_none() && !conditions.iter().any(is_blocked)).then_some(hint)
 }
 
