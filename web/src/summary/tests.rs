@@ -305,6 +305,47 @@ fn no_manual_failover_is_recommended_to_a_member_whose_operation_keeps_failing()
 }
 
 #[test]
+fn no_manual_failover_is_recommended_while_the_leader_may_be_checking_the_other_site() {
+    let failing =
+        json!({"id": "operation_failing", "severity": "warning", "cause": "", "remedy": ""});
+    let leader = json!({"state": "stopped", "pgherd": {"conditions": [failing]}});
+    let mut case = Case::new().reports("pg1", leader);
+    case.reasons = [("pg2", "LagTooLarge"), ("pg3", "LagTooLarge")];
+    let recommends = |case: &Case| {
+        case.summary()
+            .failover
+            .text
+            .to_string()
+            .contains("--candidate")
+    };
+    assert!(recommends(&case));
+    case.status.settings.remote_site = Some(pgherd_types::StandbyCluster {
+        host: Some("pg4".into()),
+        port: 5432,
+    });
+    assert!(!recommends(&case));
+}
+
+#[test]
+fn a_replica_is_compared_with_a_standby_leader_that_accepts_no_sessions() {
+    let mut case = Case::new();
+    let cluster = case.cluster();
+    let ahead = pgherd_types::Lsn(cluster.status.optime.0 + 5000);
+    cluster
+        .members
+        .get_mut(&"pg1".into())
+        .unwrap()
+        .doc
+        .receive_lsn = Some(ahead);
+    let replica = &mut cluster.members.get_mut(&"pg3".into()).unwrap().doc;
+    replica.receive_lsn = Some(cluster.status.optime);
+    (replica.state, replica.replication_state) = ("starting".into(), Some("streaming".into()));
+    let listed = pgherd_api::assessment::members::members(cluster, SyncMode::Off).remove(2);
+    assert_eq!(listed.behind.unwrap().receive.lag_bytes, Some(5000));
+    assert_eq!(listed.state, "starting");
+}
+
+#[test]
 fn a_subscription_is_reported_even_if_only_a_standby_responds() {
     let setting = json!({"scope": "subscription", "name": "s", "database": "d", "level": "off"});
     let summary = Case::new()
