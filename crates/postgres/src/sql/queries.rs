@@ -139,6 +139,13 @@ pub(crate) async fn checkpoint(server: &Postgres, timeout: Duration) -> Result<(
     session.rows("CHECKPOINT", timeout).await.map(drop)
 }
 
+pub(crate) async fn switch_wal(server: &Postgres) -> Result<(), SqlError> {
+    let session = open(server).await?;
+    first_text(&session, "SELECT pg_catalog.pg_switch_wal()")
+        .await
+        .map(drop)
+}
+
 pub(crate) async fn resume_replay(server: &Postgres) -> Result<(), SqlError> {
     let session = open(server).await?;
     first_text(&session, "SELECT pg_wal_replay_resume()")

@@ -4,7 +4,7 @@
 use crate::servers::{self, PATIENCE, free, in_force, primary, primary_with, running};
 use pgherd_dynamic_config::{Overlay, RoleClass};
 use pgherd_postgres::{
-    Observer, Postgres, PostgresOptions, apply_dynamic, apply_sync, promote, reload_config,
+    Observer, Postgres, PostgresOptions, apply_dynamic, apply_sync, follow, promote, reload_config,
     start_primary, stop_fast,
 };
 use pgherd_testkit::eventually::{eventually, eventually_blocking};
@@ -432,7 +432,7 @@ async fn names_that_are_set_on_a_standby_apply_to_the_first_commit_after_its_pro
     assert_applied(&b, SyncApply::Names(names(&["c1"]))).await;
     assert_eq!(running(&b).await.sync.names, "c1");
 
-    promote(&b.server, Timeline(2), Lsn(0), &free())
+    promote(&b.server, Timeline(2), Lsn(0), false, &free())
         .await
         .unwrap();
 
@@ -440,6 +440,48 @@ async fn names_that_are_set_on_a_standby_apply_to_the_first_commit_after_its_pro
     commits_wait(&b, 1).await;
     assert_applied(&b, SyncApply::Names(StandbyNames::none())).await;
     commit.await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn a_standby_that_is_ahead_on_the_former_timeline_acknowledges_no_commit() {
+    let dir = TestDir::new();
+    let a = primary(&dir, "a1").await;
+    let b = standby(&dir, &a).await;
+    let c = standby_with(options("c1", dir.path()), &a).await;
+    let replicate = async |statement, to: &TestPostgres| {
+        a.sql(statement).await.unwrap();
+        let end = Some(running(&a).await.flushed);
+        let has_replayed = async || (Some(running(to).await.replayed) >= end).then_some(());
+        eventually(PATIENCE, "the standby has caught up", has_replayed).await;
+    };
+    replicate("CREATE TABLE t (n int)", &b).await;
+    follow(&b.server, None, &free()).await.unwrap();
+    eventually(PATIENCE, "the standby has disconnected", async || {
+        (!running(&b).await.streaming).then_some(())
+    })
+    .await;
+    replicate("INSERT INTO t SELECT generate_series(1, 10000)", &c).await;
+    assert_applied(&b, SyncApply::Names(names(&["c1"]))).await;
+    promote(&b.server, Timeline(2), Lsn(0), true, &free())
+        .await
+        .unwrap();
+
+    let mut upstream = b.upstream();
+    upstream.has_slot = false;
+    follow(&c.server, Some(&upstream), &free()).await.unwrap();
+    let log = c.server.state.path().join("postgres.log");
+    eventually(PATIENCE, "the standby has connected", async || {
+        let text = std::fs::read_to_string(&log).ok()?;
+        text.contains("End of WAL reached on timeline 1")
+            .then_some(())
+    })
+    .await;
+    let commit = client(&b, "INSERT INTO t VALUES (0)");
+    eventually(PATIENCE, "the commit waits", async || {
+        assert!(!commit.is_finished(), "no standby has the commit");
+        running(&b).await.sync.waiting.pop()
+    })
+    .await;
 }
 
 /// A backend that cannot exit blocks the shutdown checkpoint.
