@@ -237,7 +237,7 @@ fn an_early_failover_without_a_third_member_loses_nothing() {
     }
 }
 
-/// These tests take up to hours of CPU time.
+/// These tests take minutes of CPU time each.
 mod longest {
     use super::*;
 
