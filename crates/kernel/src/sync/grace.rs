@@ -26,6 +26,13 @@ pub(super) fn applies(view: &View, planned: &SyncView, now: Instant) -> bool {
     planned.chosen().iter().any(is_awaited)
 }
 
+/// `maximum_lag_on_syncnode`, unless the primary is new. Its switch to a new WAL segment puts every
+/// standby up to one segment behind.
+pub(super) fn lag_limit(view: &View, now: Instant) -> Option<u64> {
+    let is_new = (view.sync.primary_since).is_some_and(|since| now < since + LAST_STANDBY_TIMEOUT);
+    view.settings.sync.maximum_lag.filter(|_| !is_new)
+}
+
 fn deadline(view: &View, planned: &SyncView, name: &SyncName) -> Option<Instant> {
     let settings = &view.settings;
     let alive_at = view.sync.responsiveness.alive_at(name);

@@ -36,6 +36,7 @@ impl View {
                 .filter(|_| !planted!(self, SiteIgnored)),
             settings: SyncSettings {
                 mode: self.settings.sync_mode(),
+                maximum_lag: grace::lag_limit(self, now),
                 ..self.settings.sync
             },
             key: self.sync_key(cluster),

@@ -115,3 +115,18 @@ fn a_retained_standby_gets_ten_seconds_although_the_key_was_emptied() {
     view.leader_change.retained_standbys = ["b".into()].into();
     assert!(applies_after(&view, 9) && !applies_after(&view, 10));
 }
+
+#[test]
+fn a_new_primary_applies_the_lag_limit_only_after_ten_seconds() {
+    let lagging = WalSender {
+        application_name: "b".into(),
+        state: "streaming".into(),
+        flushed: Some(Lsn(1000)),
+        replied_ms_ago: Some(0),
+        ..WalSender::default()
+    };
+    let case = leader()
+        .with_view(|view| view.settings.sync.maximum_lag = Some(1 << 20))
+        .with_server(|server| (server.flushed, server.walsenders) = (Lsn(16 << 20), vec![lagging]));
+    assert_eq!(dropped_after_s(case, |_| Leader::Healthy), Some(10));
+}
