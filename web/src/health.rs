@@ -271,7 +271,7 @@ pub fn lag(status: &NodeStatus, server: &RunningServer, stage: WalStage) -> u64 
         (Some(lag), WalStage::Replayed) => lag.replay.bytes,
         (None, _) => u64::MAX,
     };
-    known_locally.max(cluster.status.optime.ahead_of(position).min(limit))
+    known_locally.max(cluster.leader_position().ahead_of(position).min(limit))
 }
 
 /// True if the node has all requested tags. Non-string values are compared as lower-case text.

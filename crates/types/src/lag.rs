@@ -4,7 +4,7 @@
 //! between two published positions is therefore mostly the WAL that was written in between.
 //! Instead, every member publishes the lag of its standbys, from one query of `pg_stat_replication`.
 
-use crate::{Cluster, MemberName, WallTime};
+use crate::{Cluster, Lsn, MemberName, WallTime};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -50,6 +50,13 @@ pub struct StandbyLag {
 }
 
 impl Cluster {
+    /// The leader's last published WAL position. A standby leader that accepts no sessions publishes
+    /// it only in its member key.
+    pub fn leader_position(&self) -> Lsn {
+        let received = self.leader_member().and_then(|it| it.doc.receive_lsn);
+        self.status.optime.max(received.unwrap_or_default())
+    }
+
     /// The lag behind the leader of each member that streams from it, directly or through other
     /// members. A member is missing if it is disconnected, or if an upstream runs Patroni or an
     /// older release.

@@ -430,3 +430,13 @@ fn wal_written_since_the_last_observation_is_not_lag() {
     crate::status::tests::server_of(&mut disconnected).streaming = false;
     expect(&disconnected, &[("/replica?lag=1MB", "503")]);
 }
+
+#[test]
+fn a_replica_lags_behind_a_standby_leader_that_accepts_no_sessions() {
+    let mut status = replica();
+    expect(&status, &[("/replica?lag=1GB", "200")]);
+    let cluster = Arc::make_mut(&mut status.cluster.as_mut().unwrap().0);
+    let leader = cluster.members.get_mut(&"pg1".into()).unwrap();
+    leader.doc.receive_lsn = Some(pgherd_types::Lsn(2 << 30));
+    expect(&status, &[("/replica?lag=1GB", "503")]);
+}

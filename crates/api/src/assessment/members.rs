@@ -80,12 +80,7 @@ fn view<'a>(
     let is_deposed = cluster.is_deposed(member);
     let received = doc.receive_lsn.max(doc.replay_lsn).or(doc.xlog_location);
     let received = received.filter(|_| !is_deposed);
-    // A standby leader that accepts no sessions publishes its position only in its member key.
-    let leader_received = cluster.leader_member().and_then(|it| it.doc.receive_lsn);
-    let latest = cluster
-        .status
-        .optime
-        .max(leader_received.unwrap_or_default());
+    let latest = cluster.leader_position();
     let position = |lsn: Option<Lsn>, measured_bytes: Option<u64>| Position {
         lsn,
         lag_bytes: lsn.map(|lsn| measured_bytes.unwrap_or(latest.ahead_of(lsn))),
