@@ -3,8 +3,8 @@
 use super::*;
 use crate::status::tests::{NOW, cluster, measure_lag, replica};
 use pgherd_types::{
-    FailoverKey, HistoryRow, Lsn, MemberDoc, RestartRequest, ScheduledRestart, SyncKey, SyncMode,
-    SyncSeen, Timeline, WallTime,
+    FailoverKey, HistoryRow, Lsn, MemberDoc, RestartRequest, Role, ScheduledRestart, SyncKey,
+    SyncMode, SyncSeen, Timeline, WallTime,
 };
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -47,6 +47,18 @@ fn a_standby_that_receives_and_cannot_replay_is_behind() {
         .doc
         .replay_held_up = true;
     assert_eq!(lag(&cluster), 100);
+}
+
+#[test]
+fn only_a_standby_leader_shows_a_replication_state() {
+    let state = |role| {
+        let mut cluster = cluster();
+        let leader = &mut cluster.members.get_mut(&"pg1".into()).unwrap().doc;
+        (leader.role, leader.replication_state) = (Some(role), Some("streaming".into()));
+        members(&cluster, SyncMode::Off)[0].state.to_owned()
+    };
+    assert_eq!(state(Role::StandbyLeader), "streaming");
+    assert_eq!(state(Role::Primary), "running");
 }
 
 #[test]

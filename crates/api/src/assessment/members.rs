@@ -76,7 +76,7 @@ fn view<'a>(
     let replication = doc
         .replication_state
         .as_deref()
-        .filter(|state| !leads && doc.is_running() && !state.is_empty());
+        .filter(|state| doc.is_running() && !state.is_empty());
     let is_deposed = cluster.is_deposed(member);
     let received = doc.receive_lsn.max(doc.replay_lsn).or(doc.xlog_location);
     let received = received.filter(|_| !is_deposed);
