@@ -7,6 +7,7 @@ use pgherd_testkit::node::Node;
 use pgherd_testkit::patroni_strings as patroni;
 use pgherd_types::Lsn;
 use serde_json::json;
+use std::net::TcpListener;
 
 /// Bootstraps this cluster as a standby cluster of the primary at this port.
 fn bootstrap_as_standby(cluster: &Cluster, port: u16) {
@@ -406,4 +407,20 @@ fn an_unreachable_host_does_not_hide_the_primary_of_the_other_site() {
     eventually(PATIENCE, "a repeated check finds the primary", || {
         node.logged_since(mark, "keeps failing: the other site has taken over")
     });
+}
+
+#[test]
+fn a_standby_leader_gets_past_a_host_that_accepts_connections_and_never_responds() {
+    let (near, far, leader) = pair(1);
+    let (source, node) = (&near.nodes[0], &far.nodes[leader]);
+    let _hung = TcpListener::bind(("127.0.0.2", source.pg_port)).expect("bind the first host");
+    let hosts = "standby_cluster.host=127.0.0.2,127.0.0.1";
+    far.run(leader, &["edit-config", "--force", "--set", hosts]);
+    eventually(PATIENCE, "the standby leader uses the new list", || {
+        let text = "SELECT conninfo FROM pg_stat_wal_receiver WHERE status = 'streaming'";
+        let conninfo = node.try_sql(text).ok()?;
+        conninfo.first()?.contains("127.0.0.2").then_some(())
+    });
+    source.sql("INSERT INTO far VALUES (2)");
+    await_row(node, 2);
 }

@@ -96,13 +96,6 @@ fn trimmed(section: &Section<'_>, key: &str, before: Option<&String>) -> Option<
     Some(text.trim().to_owned()).filter(|it| !it.is_empty())
 }
 
-impl StandbySection {
-    /// True if `host` and `port` identify the remote primary.
-    pub fn is_remote(&self, host: &str, port: u16) -> bool {
-        self.remote.host.as_deref() == Some(host) && self.remote.port == port
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -139,7 +132,7 @@ mod tests {
             }
         );
         assert_eq!(remote.slot.as_deref(), Some("s"));
-        assert!(remote.is_remote("h1,h2", 5433) && !remote.is_remote("h1", 5433));
+        assert!(remote.remote.is_at("h2,h1", 5433) && !remote.remote.is_at("h1", 5433));
         assert_eq!(
             it(json!({"port": 6000})).remote,
             StandbyCluster {

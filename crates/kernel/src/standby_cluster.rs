@@ -25,11 +25,13 @@ use crate::lineage::divergence;
 use crate::replica::{diverged, upstream};
 use crate::state::dcs_rollback::ClusterRole;
 use crate::state::update::ViewUpdate;
-use crate::steps::{set_upstream, start_unless_failing, write_once};
+use crate::steps::{follow_leader, set_upstream, start_unless_failing, write_once};
 use crate::verdict::Verdict;
 use crate::{Reason, View, status};
 use pgherd_types::postgres::ControlState;
-use pgherd_types::{Cluster, ControlData, DcsWrite, Instant, Now, Operation, Role, RunningServer};
+use pgherd_types::{
+    Cluster, ControlData, DcsWrite, Instant, Now, Operation, Role, RunningServer, Upstream,
+};
 
 /// The standby leader follows the remote primary, or only the archive if no host is configured.
 pub fn leading(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) -> Verdict {
@@ -55,12 +57,16 @@ pub fn follow_remote(view: &View, running: &RunningServer, now: Instant) -> Verd
         Some(wanted) => !upstream::differs(running, wanted),
         None => running.upstream.is_none(),
     };
-    if as_wanted {
-        return Verdict::hold(Reason::StandbyLeaderWithLock {
-            me: view.me.name.clone(),
-        });
+    if !as_wanted {
+        return set_upstream(view, now, upstream, Reason::PromotedToStandbyLeader);
     }
-    set_upstream(view, now, upstream, Reason::PromotedToStandbyLeader)
+    let observed_at = view.postgres.when().filter(|_| !view.settings.pause);
+    match upstream.zip(observed_at.and_then(|at| view.remote_hosts.rotated(at))) {
+        Some((upstream, host)) => follow_leader(view, now, Upstream { host, ..upstream }),
+        None => Verdict::hold(Reason::StandbyLeaderWithLock {
+            me: view.me.name.clone(),
+        }),
+    }
 }
 
 /// Before its promotion, a standby detaches from any upstream that may still send WAL from the

@@ -19,6 +19,7 @@ pub mod operator_requests;
 pub mod outages;
 pub mod peers;
 pub mod promotion;
+pub mod remote_hosts;
 pub mod remote_site;
 pub mod replica_address;
 pub mod requests;

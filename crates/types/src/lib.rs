@@ -111,7 +111,7 @@ pub use slot::{
     ConsumerSlot, Decoding, LeaderSlots, PermanentSlot, SeenSlot, SlotChange, SlotComparison,
     SlotFault, SlotKind, SlotMatcher, SlotNote, SlotReport, SlotSettings, SlotTarget, Xid,
 };
-pub use standby_cluster::StandbyCluster;
+pub use standby_cluster::{StandbyCluster, are_same_hosts};
 pub use store::StoreDescription;
 pub use sync::{
     StandbyNames, SyncApply, SyncKey, SyncKind, SyncMode, SyncName, SyncNames, SyncSeen,

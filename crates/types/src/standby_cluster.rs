@@ -1,6 +1,7 @@
 //! A cluster whose leader is itself a standby, of a primary that belongs to another cluster.
 
 use crate::{MemberName, Upstream};
+use std::collections::BTreeSet;
 
 /// What a standby cluster's leader streams from (section `standby_cluster` of the dynamic
 /// configuration).
@@ -16,6 +17,11 @@ impl StandbyCluster {
     /// How messages refer to the primary of the other cluster.
     pub const REMOTE: &str = "the remote primary";
 
+    /// Whether this is the address of the remote primary, with the hosts in any order.
+    pub fn is_at(&self, hosts: &str, port: u16) -> bool {
+        self.port == port && (self.host.as_deref()).is_some_and(|it| are_same_hosts(it, hosts))
+    }
+
     /// The remote primary, if it can be streamed from.
     pub fn upstream(&self) -> Option<Upstream> {
         let host = self.host.clone()?;
@@ -26,4 +32,9 @@ impl StandbyCluster {
             has_slot: true,
         })
     }
+}
+
+/// Whether two comma-separated lists differ at most in their order.
+pub fn are_same_hosts(first: &str, second: &str) -> bool {
+    BTreeSet::from_iter(first.split(',')) == BTreeSet::from_iter(second.split(','))
 }

@@ -585,3 +585,39 @@ fn lag_does_not_bar_a_member_that_streams_from_the_source() {
         check(case, "Probe", reason);
     }
 }
+
+#[test]
+fn a_standby_leader_that_cannot_connect_begins_with_the_next_host() {
+    let after = |seconds, hosts: &str, streaming, pause| {
+        let (mut view, start) = standby(replica().locked())
+            .with_view(|v| {
+                v.settings.standby_cluster.as_mut().unwrap().host = Some("a,b,c".into());
+                v.settings.pause = pause;
+            })
+            .with_server(|s| (s.upstream, s.streaming) = (Some((hosts.into(), 5433)), streaming))
+            .build();
+        let observed_at = start.mono + Duration::from_secs(seconds);
+        let postgres = PostgresState {
+            observed_at,
+            ..view.postgres.get().unwrap().as_ref().clone()
+        };
+        let now = Now {
+            mono: observed_at,
+            ..start
+        };
+        view.apply(Observation::Postgres(postgres.into()), now);
+        match super::follow_remote(&view, view.running().unwrap(), now.mono).role {
+            Action::Start {
+                operation: Operation::Follow { upstream },
+                ..
+            } => upstream.map(|it| it.host),
+            _ => None,
+        }
+    };
+    assert_eq!(after(44, "a,b,c", false, false), None);
+    assert_eq!(after(45, "a,b,c", false, false).unwrap(), "b,c,a");
+    assert_eq!(after(45, "b,c,a", false, false).unwrap(), "c,a,b");
+    assert_eq!(after(45, "b,c,a", true, false), None);
+    assert_eq!(after(45, "a,b,c", false, true), None);
+    assert_eq!(after(0, "b,a", true, false).unwrap(), "a,b,c");
+}

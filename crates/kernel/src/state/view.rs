@@ -18,6 +18,7 @@ use super::operator_requests::OperatorRequests;
 use super::outages::Outages;
 use super::peers::Peers;
 use super::promotion::PromotionMemory;
+use super::remote_hosts::RemoteHosts;
 use super::replica_address::ReplicaAddressMemory;
 use super::requests::TrackedRequests;
 use super::server_history::ServerHistory;
@@ -240,6 +241,7 @@ pub struct View {
     pub slots: SlotMemory,
     pub standby_lags: StandbyLags,
     pub bypassed_sources: BypassedSources,
+    pub remote_hosts: RemoteHosts,
 
     // The machine.
     pub disks: DiskMemory,
@@ -434,7 +436,8 @@ impl View {
     }
     /// The primary of another cluster that this one follows.
     pub fn remote(&self) -> Option<Upstream> {
-        self.settings.standby_cluster.as_ref()?.upstream()
+        self.remote_hosts
+            .upstream(self.settings.standby_cluster.as_ref()?)
     }
     /// Whether this voter must keep replication suspended. Once the cluster has no leader, an
     /// ordinary election applies.

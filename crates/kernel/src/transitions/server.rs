@@ -48,6 +48,7 @@ impl View {
             .observed(&state, self.cluster.get().map(Arc::as_ref));
         let position = state.serving().and_then(|running| running.position());
         self.upstream.position_observed(position);
+        self.remote_hosts.observed(state.serving(), at);
         self.outages.postgres_observed(at);
         match state.server {
             Server::Unresponsive(_) => self.sync.observation_failed(),

@@ -172,7 +172,7 @@ pub(crate) fn standby_parameters(
     let remote = config
         .standby_cluster
         .as_ref()
-        .filter(|section| section.is_remote(&upstream.host, upstream.port));
+        .filter(|section| section.remote.is_at(&upstream.host, upstream.port));
     let slot = match remote {
         None => (config.use_slots && upstream.has_slot).then(|| server.slot_name()),
         Some(remote) => remote.slot.clone(),

@@ -13,7 +13,7 @@ use crate::sql::replication;
 use pgherd_log_once::LogOnce;
 use pgherd_process::task::spawn_blocking;
 use pgherd_sql_client::error::SqlError;
-use pgherd_types::{Error, ResultExt, RunningServer, StartTrouble, err};
+use pgherd_types::{Error, ResultExt, RunningServer, StartTrouble, are_same_hosts, err};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -259,8 +259,10 @@ impl StreamFailure {
     /// Since when the standby has received no WAL from this upstream. Earlier errors about another
     /// upstream are ignored.
     fn since(&self, server: &Postgres, upstream: Option<(String, u16)>) -> Instant {
-        let has_changed = self.with(|state| state.upstream.is_some() && state.upstream != upstream);
-        if has_changed {
+        let differs = |(hosts, port): &(String, u16)| {
+            (upstream.as_ref()).is_none_or(|new| new.1 != *port || !are_same_hosts(&new.0, hosts))
+        };
+        if self.with(|state| state.upstream.as_ref().is_some_and(differs)) {
             self.reset(server);
         }
         self.with(|state| {

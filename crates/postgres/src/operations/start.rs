@@ -249,7 +249,7 @@ fn becomes_standby_leader(server: &Postgres, upstream: Option<&Upstream>) -> boo
         .standby_cluster
         .as_ref()
         .is_some_and(|section| match upstream {
-            Some(upstream) => section.is_remote(&upstream.host, upstream.port),
+            Some(upstream) => section.remote.is_at(&upstream.host, upstream.port),
             None => section.remote.host.is_none(),
         });
     let was_primary = !control_data::has_signal_file(&server.options.data_dir);

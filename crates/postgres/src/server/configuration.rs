@@ -75,7 +75,7 @@ impl Postgres {
         let (current, in_force) = (self.current(), self.configuration.read());
         let is_remote = in_force.merged.standby_cluster.iter().any(|section| {
             let mut hosts = section.remote.host.iter().flat_map(|list| list.split(','));
-            section.is_remote(host, port)
+            section.remote.is_at(host, port)
                 || (section.remote.port == port && hosts.any(|it| it.trim() == host))
         });
         if current.tls.is_none() || is_remote {
