@@ -28,8 +28,12 @@ def install(reader: Reader, server: Server, unused: str = "postgresql etcd", pac
     return server
 
 
-def wait_ok(server: Server, replicas: int = 2) -> None:
-    wait_until("the status is OK", lambda: f"with {replicas} replica" in server.check(f"{PGHERD} status"), STATE_TIMEOUT, 1)
+def wait_ok(server: Server, replicas: int = 2, voters: int | None = None) -> None:
+    def is_ok() -> bool:
+        status = server.check(f"{PGHERD} status")
+        return f"with {replicas} replica" in status and (voters is None or f"{voters} of {voters} voters" in status)
+
+    wait_until("the status is OK", is_ok, STATE_TIMEOUT, 1)
 
 
 def application(server: Server, scratch_dir: Path) -> str:

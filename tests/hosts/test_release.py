@@ -83,7 +83,7 @@ def replace_member(reader: Reader, new_server: NewServer) -> None:
     install(reader, new_server(4))
     reader.run("pg1", f"{PGHERD} join-token pg4=10.0.0.4 --voter")
     reader.run("pg4", "pgherd init --join && systemctl start pgherd")
-    wait_ok(pg1, 3)
+    wait_ok(pg1, 3, voters=4)
     pg1.check(f"{PGHERD} member remove pg3 --force")
     wait_ok(pg1)
 

@@ -35,7 +35,7 @@ def test_replacing_all_servers(reader: Reader, new_server: NewServer, scratch_di
 
             for step in steps:
                 if step is steps[-1]:
-                    wait_ok(new, 3)
+                    wait_ok(new, 3, voters=4)
                 reader.follow_block(dataclasses.replace(step, location=renumber(step.location), commands=renumber(step.commands)))
             wait_ok(new)
             reader.servers[f"pg{1 + offset}"].check("systemctl stop pgherd")
