@@ -36,7 +36,6 @@ impl View {
                 .filter(|_| !planted!(self, SiteIgnored)),
             settings: SyncSettings {
                 mode: self.settings.sync_mode(),
-                maximum_lag: grace::lag_limit(self, now),
                 ..self.settings.sync
             },
             key: self.sync_key(cluster),

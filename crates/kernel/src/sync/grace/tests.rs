@@ -116,17 +116,41 @@ fn a_retained_standby_gets_ten_seconds_although_the_key_was_emptied() {
     assert!(applies_after(&view, 9) && !applies_after(&view, 10));
 }
 
-#[test]
-fn a_new_primary_applies_the_lag_limit_only_after_ten_seconds() {
-    let lagging = WalSender {
+/// The standby `b` is one WAL segment behind, and is in no `sync` key yet.
+fn behind(state: &str, names: &str, limit: Option<u64>) -> Case {
+    let sender = WalSender {
         application_name: "b".into(),
-        state: "streaming".into(),
+        state: state.into(),
         flushed: Some(Lsn(1000)),
         replied_ms_ago: Some(0),
         ..WalSender::default()
     };
-    let case = leader()
-        .with_view(|view| view.settings.sync.maximum_lag = Some(1 << 20))
-        .with_server(|server| (server.flushed, server.walsenders) = (Lsn(16 << 20), vec![lagging]));
-    assert_eq!(dropped_after_s(case, |_| Leader::Healthy), Some(10));
+    leader()
+        .with_view(|view| view.settings.sync.maximum_lag = limit)
+        .with_cluster(|cluster| cluster.sync = key(7, "a", 0, &[]))
+        .with_server(|server| {
+            (server.flushed, server.walsenders) = (Lsn(16 << 20), vec![sender]);
+            server.sync.names = names.into();
+        })
+}
+
+fn step_after(case: Case, seconds: u64) -> SyncStep {
+    let (view, now) = case.build();
+    let planned = view.sync_view(now.mono + Duration::from_secs(seconds));
+    next_step(&planned.unwrap())
+}
+
+#[test]
+fn a_new_primary_waits_ten_seconds_for_its_standby_to_catch_up() {
+    for (state, limit) in [("catchup", None), ("streaming", Some(1 << 20))] {
+        let after = |seconds| step_after(behind(state, "b", limit), seconds);
+        assert!(matches!(after(9), SyncStep::Wait(_)), "{state}");
+        assert!(matches!(after(10), SyncStep::SetNames(_)), "{state}");
+    }
+}
+
+#[test]
+fn a_restarted_agent_does_not_choose_a_lagging_standby() {
+    let case = behind("streaming", "", Some(1 << 20));
+    assert_eq!(step_after(case, 0), SyncStep::Nothing);
 }
