@@ -29,9 +29,7 @@ use crate::steps::{follow_leader, set_upstream, start_unless_failing, write_once
 use crate::verdict::Verdict;
 use crate::{Reason, View, status};
 use pgherd_types::postgres::ControlState;
-use pgherd_types::{
-    Cluster, ControlData, DcsWrite, Instant, Now, Operation, Role, RunningServer, Upstream,
-};
+use pgherd_types::{Cluster, ControlData, DcsWrite, Instant, Now, Operation, Role, RunningServer};
 
 /// The standby leader follows the remote primary, or only the archive if no host is configured.
 pub fn leading(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) -> Verdict {
@@ -57,15 +55,17 @@ pub fn follow_remote(view: &View, running: &RunningServer, now: Instant) -> Verd
         Some(wanted) => !upstream::differs(running, wanted),
         None => running.upstream.is_none(),
     };
-    if !as_wanted {
-        return set_upstream(view, now, upstream, Reason::PromotedToStandbyLeader);
-    }
-    let observed_at = view.postgres.when().filter(|_| !view.settings.pause);
-    match upstream.zip(observed_at.and_then(|at| view.remote_hosts.rotated(at))) {
-        Some((upstream, host)) => follow_leader(view, now, Upstream { host, ..upstream }),
-        None => Verdict::hold(Reason::StandbyLeaderWithLock {
+    if as_wanted {
+        return Verdict::hold(Reason::StandbyLeaderWithLock {
             me: view.me.name.clone(),
-        }),
+        });
+    }
+    let source = view.settings.standby_cluster.as_ref();
+    let follows_source = (running.upstream.as_ref().zip(source))
+        .is_some_and(|((hosts, port), source)| source.is_at(hosts, *port));
+    match upstream {
+        Some(it) if follows_source && !running.follows(&it) => follow_leader(view, now, it),
+        _ => set_upstream(view, now, upstream, Reason::PromotedToStandbyLeader),
     }
 }
 

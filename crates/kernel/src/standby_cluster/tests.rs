@@ -586,38 +586,52 @@ fn lag_does_not_bar_a_member_that_streams_from_the_source() {
     }
 }
 
+/// A standby leader whose source has three hosts, and a second observation after `seconds`.
+fn with_host_list(seconds: u64, streaming: bool, pause: bool) -> (crate::View, Instant) {
+    let (mut view, start) = standby(replica().locked())
+        .with_view(|v| {
+            v.settings.standby_cluster.as_mut().unwrap().host = Some("a,b,c".into());
+            v.settings.pause = pause;
+        })
+        .with_server(|s| (s.upstream, s.streaming) = (Some(("a,b,c".into(), 5433)), streaming))
+        .build();
+    let observed_at = start.mono + Duration::from_secs(seconds);
+    let postgres = PostgresState {
+        observed_at,
+        ..view.postgres.get().unwrap().as_ref().clone()
+    };
+    let now = Now {
+        mono: observed_at,
+        ..start
+    };
+    view.apply(Observation::Postgres(postgres.into()), now);
+    (view, observed_at)
+}
+
+fn next_hosts((view, now): (crate::View, Instant)) -> Option<String> {
+    match super::follow_remote(&view, view.running().unwrap(), now).role {
+        Action::Start {
+            operation: Operation::Follow { upstream },
+            ..
+        } => upstream.map(|it| it.host),
+        _ => None,
+    }
+}
+
 #[test]
 fn a_standby_leader_that_cannot_connect_begins_with_the_next_host() {
-    let after = |seconds, hosts: &str, streaming, pause| {
-        let (mut view, start) = standby(replica().locked())
-            .with_view(|v| {
-                v.settings.standby_cluster.as_mut().unwrap().host = Some("a,b,c".into());
-                v.settings.pause = pause;
-            })
-            .with_server(|s| (s.upstream, s.streaming) = (Some((hosts.into(), 5433)), streaming))
-            .build();
-        let observed_at = start.mono + Duration::from_secs(seconds);
-        let postgres = PostgresState {
-            observed_at,
-            ..view.postgres.get().unwrap().as_ref().clone()
-        };
-        let now = Now {
-            mono: observed_at,
-            ..start
-        };
-        view.apply(Observation::Postgres(postgres.into()), now);
-        match super::follow_remote(&view, view.running().unwrap(), now.mono).role {
-            Action::Start {
-                operation: Operation::Follow { upstream },
-                ..
-            } => upstream.map(|it| it.host),
-            _ => None,
-        }
-    };
-    assert_eq!(after(44, "a,b,c", false, false), None);
-    assert_eq!(after(45, "a,b,c", false, false).unwrap(), "b,c,a");
-    assert_eq!(after(45, "b,c,a", false, false).unwrap(), "c,a,b");
-    assert_eq!(after(45, "b,c,a", true, false), None);
-    assert_eq!(after(45, "a,b,c", false, true), None);
-    assert_eq!(after(0, "b,a", true, false).unwrap(), "a,b,c");
+    let after = |seconds, streaming, pause| next_hosts(with_host_list(seconds, streaming, pause));
+    assert_eq!(after(44, false, false), None);
+    assert_eq!(after(45, false, false).unwrap(), "b,c,a");
+    assert_eq!(after(45, true, false), None);
+    assert_eq!(after(45, false, true), None);
+}
+
+#[test]
+fn a_reordered_host_list_applies_also_after_a_rotation() {
+    for seconds in [0, 45] {
+        let (mut view, now) = with_host_list(seconds, false, false);
+        view.settings.standby_cluster.as_mut().unwrap().host = Some("c,b,a".into());
+        assert_eq!(next_hosts((view, now)).unwrap(), "c,b,a");
+    }
 }

@@ -2,10 +2,9 @@
 //!
 //! The WAL receiver always begins with the first host, and ignores `connect_timeout`. A host that
 //! accepts connections but never responds would block it indefinitely, so the list is rotated while
-//! the standby does not stream.
+//! the standby does not stream. A new list or a restart of the agent restores the configured order.
 
-use alloc::format;
-use alloc::string::String;
+use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{Instant, RunningServer, StandbyCluster, Upstream};
 
@@ -15,36 +14,49 @@ const TIMEOUT_PER_HOST: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Debug, Default)]
 pub struct RemoteHosts {
-    /// The hosts in the last observed `primary_conninfo`.
-    order: String,
-    /// Since when the standby has used that order without streaming.
+    /// The configuration that the other fields refer to.
+    source: Option<StandbyCluster>,
+    rotations: usize,
+    /// Since when the standby has used the current order without streaming.
     stalled_since: Option<Instant>,
 }
 
 impl RemoteHosts {
-    pub fn observed(&mut self, running: Option<&RunningServer>, at: Instant) {
-        let upstream = running.and_then(|it| it.upstream.as_ref());
-        if let Some((hosts, _)) = upstream.filter(|(hosts, _)| *hosts != self.order) {
-            (self.order, self.stalled_since) = (hosts.clone(), None);
-        }
-        let is_stalled = upstream.is_some() && running.is_some_and(|it| !it.streaming);
-        self.stalled_since = is_stalled.then(|| self.stalled_since.unwrap_or(at));
-    }
-
-    /// The remote primary, with its hosts in the order last used.
+    /// The remote primary, with its hosts in the current order.
     pub fn upstream(&self, source: &StandbyCluster) -> Option<Upstream> {
         let mut upstream = source.upstream()?;
-        if source.is_at(&self.order, source.port) {
-            upstream.host.clone_from(&self.order);
+        if self.source.as_ref() == Some(source) {
+            let mut hosts: Vec<&str> = upstream.host.split(',').collect();
+            let first = self.rotations % hosts.len();
+            hosts.rotate_left(first);
+            upstream.host = hosts.join(",");
         }
         Some(upstream)
     }
 
-    /// The next order of the hosts, if the current one has been tried for long enough.
-    pub fn rotated(&self, observed_at: Instant) -> Option<String> {
-        let (first, others) = self.order.split_once(',')?;
-        let timeout: Duration = self.order.split(',').map(|_| TIMEOUT_PER_HOST).sum();
-        let is_due = observed_at >= self.stalled_since? + timeout;
-        Some(format!("{others},{first}")).filter(|next| is_due && *next != self.order)
+    /// Records one observation of PostgreSQL, and rotates the list if that is due.
+    pub fn observed(
+        &mut self,
+        source: Option<&StandbyCluster>,
+        running: Option<&RunningServer>,
+        at: Instant,
+    ) {
+        if self.source.as_ref() != source {
+            *self = Self {
+                source: source.cloned(),
+                ..Self::default()
+            };
+        }
+        let upstream = source.and_then(|it| self.upstream(it));
+        let stalled =
+            upstream.filter(|to| running.is_some_and(|it| it.follows(to) && !it.streaming));
+        let Some(upstream) = stalled else {
+            self.stalled_since = None;
+            return;
+        };
+        let timeout: Duration = upstream.host.split(',').map(|_| TIMEOUT_PER_HOST).sum();
+        if at >= *self.stalled_since.get_or_insert(at) + timeout {
+            (self.rotations, self.stalled_since) = (self.rotations.wrapping_add(1), None);
+        }
     }
 }
