@@ -57,9 +57,10 @@ const RESTART_MESSAGES: [&str; 7] = [
     "server closed the connection",
     "closed unexpectedly",
     "the database system is",
-    "due to administrator command",
+    TERMINATED,
     "replication slot \"",
 ];
+const TERMINATED: &str = "due to administrator command";
 const PASSWORD_HINT: &str =
     "the password of the role must match postgresql.authentication.replication";
 const HBA_HINT: &str =
@@ -328,7 +329,8 @@ fn last_error(log: &str, upstream: Option<&(String, u16)>) -> Option<String> {
             continue;
         };
         let is_about_another = upstream.is_some_and(|upstream| names_another(line, upstream));
-        if is_about_another {
+        // A change of `primary_conninfo` terminates the WAL receiver, which explains nothing.
+        if is_about_another || (found.is_some() && line.contains(TERMINATED)) {
             continue;
         }
         let message: String = line[begin..].chars().take(MESSAGE_CHARS_MAX).collect();
@@ -372,6 +374,13 @@ mod tests {
             last_error(&format!("{refused}{streams}{other}"), None),
             None
         );
+    }
+
+    #[test]
+    fn a_terminated_wal_receiver_does_not_hide_the_cause() {
+        let log = "FATAL:  terminating walreceiver due to timeout\n\
+            FATAL:  terminating walreceiver process due to administrator command\n";
+        assert!(last_error(log, None).unwrap().ends_with("timeout"));
     }
 
     #[test]
