@@ -185,6 +185,11 @@ def test_readers_move_to_another_replica(cluster: VirtualIpCluster, primary: Nod
                 wait_for_responses(readers, "replica", time.monotonic())
 
 
+def unacknowledged_bytes(node: Node, client_port: int) -> int:
+    command = ["ss", "-Htn", "state", "established", f"dport = :{client_port}"]
+    return int(subprocess.check_output(node.host.command(command), text=True).split()[1])
+
+
 @pytest.mark.usefixtures("client_host")
 def test_primary_closes_the_session_of_an_unreachable_client(cluster: VirtualIpCluster, primary: Node) -> None:
     parameters = dict(re.findall(r"-p (tcp_\w+)=(\d+)", from_page(r"\n(sudo -u postgres pgherd edit-config .*)\n")))
@@ -200,6 +205,9 @@ def test_primary_closes_the_session_of_an_unreachable_client(cluster: VirtualIpC
     with session:
         session.query("SELECT pg_advisory_lock(7)")
         assert not lock_is_free()
+        # TCP sends no keepalives while data is unacknowledged, and the client delays its acknowledgement.
+        [(port,)] = primary.query("SELECT client_port FROM pg_stat_activity JOIN pg_locks USING (pid) WHERE locktype = 'advisory'")
+        wait_until("the connection is idle", lambda: unacknowledged_bytes(primary, port) == 0)
         with cluster.network.isolated(CLIENT_HOST):
             start = time.monotonic()
             wait_until("the client's lock is released", lock_is_free)
