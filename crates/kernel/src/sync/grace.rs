@@ -4,7 +4,6 @@
 //! evidence than an exchange ([`super::silence`]). A standby that has requested its removal is not
 //! waited for.
 
-use super::silence::acknowledged_lsn;
 use super::view::{SyncView, may_be_chosen};
 use crate::View;
 use core::time::Duration;
@@ -18,31 +17,27 @@ pub(super) const NEW_STANDBY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Is a synchronous standby missing that may still return, or catch up?
 pub(super) fn applies(view: &View, planned: &SyncView, now: Instant) -> bool {
+    let limit = planned.settings.maximum_lag.filter(|limit| *limit > 0);
+    let lags = |lsn| limit.is_some_and(|limit| planned.position.ahead_of(lsn) > limit);
     let is_awaited = |name: &SyncName| {
-        let mut rows = planned.rows.iter();
-        let streams = rows.any(|it| it.name == *name && it.lsn.is_some() && !it.unresponsive);
+        let rows = planned.rows.iter();
+        let responsive = rows.filter(|it| it.name == *name && !it.unresponsive);
+        let position = responsive.filter_map(|it| it.lsn).max();
         let is_wanted = planned.members.get(name).is_none_or(may_be_chosen);
-        let may_return = !streams && deadline(view, planned, name).is_some_and(|it| now < it);
-        is_wanted && (may_return || is_catching_up(view, name, now))
+        let may_return =
+            position.is_none() && deadline(view, planned, name).is_some_and(|it| now < it);
+        let may_catch_up = position.is_none_or(lags) && follows_new_primary(view, name, now);
+        is_wanted && (may_return || may_catch_up)
     };
     planned.chosen().iter().any(is_awaited)
 }
 
 /// A promotion switches to a new WAL segment, which puts every standby up to one segment behind. On
-/// a slow link, a healthy standby is ineligible until it has received that segment.
-fn is_catching_up(view: &View, name: &SyncName, now: Instant) -> bool {
-    let memory = &view.sync;
-    let is_new = (memory.primary_since).is_some_and(|since| now < since + LAST_STANDBY_TIMEOUT);
-    let (Some(primary), Some(at), true) = (view.running(), view.postgres.when(), is_new) else {
-        return false;
-    };
-    let limit = view.settings.sync.maximum_lag.filter(|limit| *limit > 0);
-    primary.walsenders.iter().any(|sender| {
-        let lag = acknowledged_lsn(&primary.sync, sender).map(|it| primary.flushed.ahead_of(it));
-        SyncName::from(sender.application_name.as_str()) == *name
-            && (sender.state == "catchup" || limit.is_some_and(|limit| lag > Some(limit)))
-            && !(memory.responsiveness).is_unresponsive(sender, memory.commits_wait_since(), at)
-    })
+/// a slow link, a healthy standby can seem to lag or to hang until it has received that segment.
+fn follows_new_primary(view: &View, name: &SyncName, now: Instant) -> bool {
+    let is_new = (view.sync.primary_since).is_some_and(|since| now < since + LAST_STANDBY_TIMEOUT);
+    let mut senders = view.running().into_iter().flat_map(|it| &it.walsenders);
+    is_new && senders.any(|it| SyncName::from(it.application_name.as_str()) == *name)
 }
 
 fn deadline(view: &View, planned: &SyncView, name: &SyncName) -> Option<Instant> {

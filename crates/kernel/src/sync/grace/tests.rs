@@ -150,6 +150,15 @@ fn a_new_primary_waits_ten_seconds_for_its_standby_to_catch_up() {
 }
 
 #[test]
+fn a_new_primary_waits_ten_seconds_for_a_connected_standby_without_progress() {
+    let (view, now) = behind("streaming", "b", None).build();
+    let mut planned = view.sync_view(now.mono).unwrap();
+    planned.rows[0].unresponsive = true;
+    let after = |seconds| super::applies(&view, &planned, now.mono + Duration::from_secs(seconds));
+    assert!(after(9) && !after(10));
+}
+
+#[test]
 fn a_restarted_agent_does_not_choose_a_lagging_standby() {
     let case = behind("streaming", "", Some(1 << 20));
     assert_eq!(step_after(case, 0), SyncStep::Nothing);
