@@ -38,6 +38,7 @@ pub mod pooler;
 pub mod postgres;
 mod program;
 pub mod progress;
+mod progress_timer;
 pub mod restore;
 pub mod revision;
 pub mod rotation;
@@ -99,6 +100,7 @@ pub use postgres::{
 };
 pub use program::Program;
 pub use progress::{CopyKind, CopyProgress};
+pub use progress_timer::ProgressTimer;
 pub use restore::{
     Bound, RecoveryEnd, Restore, RestoreFindings, RestorePhase, RestorePoint, RestoreQuery,
     RestoreStep, RestoreTarget, RestoredTimeline,
