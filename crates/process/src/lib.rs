@@ -6,6 +6,7 @@ pub mod proc_files;
 mod sockets;
 mod status;
 pub mod task;
+mod work;
 
 pub use mappings::runs_replaced_binary;
 pub use pid_fd::{PidFd, unwatchable_reason};
@@ -13,3 +14,4 @@ pub use sockets::may_have_peer;
 pub use status::{
     Stat, age, arguments, descendants, parent, sleep_number, start_ticks, waits_for_events,
 };
+pub use work::{WorkMeter, WorkTimer};
