@@ -6,31 +6,21 @@ from pathlib import Path
 from bench.outage.cluster import OutageCluster, PooledCluster
 from bench.outage.setups import Layout, Setup
 from harness.consul import ConsulNetworkCluster
-from harness.etcd import Etcd
-from harness.init_cluster import InitCluster, layout_options, run_init
+from harness.init_cluster import InitCluster, PatroniInitCluster
 from harness.kubernetes import PodNetworkCluster
 from harness.network import Network
 from harness.products import Product
 from harness.wait import wait_until
 from harness.zookeeper import ZooKeeperNetworkCluster
 
-PATRONI_MIN_TTL = 20
-
 
 class GeneratedCluster(OutageCluster, InitCluster):
     pass
 
 
-class ColocatedEtcdCluster(OutageCluster):
-    """Patroni's equivalent of a generated cluster: etcd on the same machines, and the same modes."""
-
+class ColocatedEtcdCluster(OutageCluster, PatroniInitCluster):
     def __init__(self, home: Path, patroni: Product, pgherd: Product, layout: Layout, network: Network) -> None:
-        super().__init__(home, [patroni] * layout.databases, layout.dynamic, network, etcd_members=0)
-        witness = self.add_host("n3", 3) if layout.databases == 2 else None
-        self.etcd = Etcd(home, [node.host for node in self.nodes] + ([witness] if witness else []))
-        generated, _ = run_init(pgherd, self.nodes[0], [*layout_options(self.nodes, witness), *layout.init_options])
-        self.dynamic = layout.dynamic | generated["bootstrap"]["dcs"] | {"postgresql": layout.dynamic["postgresql"]}
-        self.dynamic["ttl"] = max(self.dynamic["ttl"], PATRONI_MIN_TTL)
+        super().__init__(home, patroni, pgherd, layout.databases, network, layout.init_options, layout.dynamic)
 
     def start(self) -> None:
         for member in self.etcd.members:

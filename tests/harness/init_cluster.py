@@ -1,4 +1,4 @@
-"""A cluster with the configuration files that `pgherd init` generates. Requires root."""
+"""A cluster with the configuration that `pgherd init` generates, and its equivalent for Patroni. Requires root."""
 
 import pwd
 import subprocess
@@ -8,14 +8,18 @@ from pathlib import Path
 import yaml
 
 from harness.config import PASSWORD, Config
+from harness.etcd import Etcd
 from harness.host import Host
 from harness.managed_store import ManagedNetworkCluster
 from harness.network import Network
+from harness.network_cluster import NetworkCluster
 from harness.node import Node
 from harness.products import Product, postgres_bin_dir, witness_of
 
 # The members share one machine. This gives each the default `shared_buffers`.
 MEMORY = "512MB"
+PATRONI_DEFAULTS: Config = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10, "postgresql": {"use_pg_rewind": True}}
+PATRONI_MIN_TTL = 20
 
 
 def managed_products(pgherd: Product, databases: int) -> list[Product]:
@@ -67,3 +71,18 @@ class InitCluster(ManagedNetworkCluster):
         }
         # A frozen agent must not reset the machine that runs the tests.
         return config | {"postgresql": section | overrides, "watchdog": {"mode": "off"}}
+
+
+class PatroniInitCluster(NetworkCluster):
+    """Patroni's equivalent of a generated cluster: etcd on the same machines, and the same modes."""
+
+    def __init__(
+        self, home: Path, patroni: Product, pgherd: Product, databases: int, network: Network, options: Sequence[str] = (), dynamic: Config = PATRONI_DEFAULTS
+    ) -> None:
+        """The output of `pgherd init` takes precedence over `dynamic`, except for the section `postgresql`."""
+        super().__init__(home, [patroni] * databases, dynamic, network, etcd_members=0)
+        witness = self.add_host("n3", 3) if databases == 2 else None
+        self.etcd = Etcd(home, [node.host for node in self.nodes] + ([witness] if witness else []))
+        generated, _ = run_init(pgherd, self.nodes[0], [*layout_options(self.nodes, witness), *options])
+        self.dynamic = dynamic | generated["bootstrap"]["dcs"] | {"postgresql": dynamic["postgresql"]}
+        self.dynamic["ttl"] = max(self.dynamic["ttl"], PATRONI_MIN_TTL)
