@@ -75,13 +75,13 @@ def running(cluster: NetworkCluster, dynamic: Config) -> Iterator[NetworkCluster
     with cluster:
         try:
             cluster.start()
-            _wait_ready(cluster).query(f"{CREATE_LEDGER}; CREATE USER {_USER} PASSWORD '{PASSWORD}'; GRANT INSERT ON ledger TO {_USER}")
+            wait_ready(cluster).query(f"{CREATE_LEDGER}; CREATE USER {_USER} PASSWORD '{PASSWORD}'; GRANT INSERT ON ledger TO {_USER}")
             yield cluster
         finally:
-            _abort(cluster)
+            abort(cluster)
 
 
-def _abort(cluster: NetworkCluster) -> None:
+def abort(cluster: NetworkCluster) -> None:
     """A graceful shutdown would wait for the DCS, and a killed PostgreSQL would leak shared memory."""
 
     def servers() -> set[int]:
@@ -98,28 +98,29 @@ def _assert_recovered(cluster: NetworkCluster) -> Node:
     assert primary and primary.rest.healthy("/primary"), "the cluster has no primary"
     for node in cluster.others(primary):
         assert node.rest.healthy("/replica?replication_state=streaming"), f"{node} does not stream"
-    assert cluster.synchronous_standbys(), "there is no synchronous standby"
+    is_synchronous = cluster.dynamic.get("synchronous_mode")
+    assert cluster.synchronous_standbys() or not is_synchronous, "there is no synchronous standby"
     # Unlike Cluster.assert_healthy, this query times out if the server is suspended.
     states = query_value(primary.conninfo(), "SELECT array_agg(sync_state) FROM pg_stat_replication WHERE state = 'streaming'") or []
-    assert len(states) == len(cluster.nodes) - 1 and {"sync", "quorum"} & set(states), f"the standbys of {primary} are {states}"
+    assert len(states) == len(cluster.nodes) - 1 and ({"sync", "quorum"} & set(states) or not is_synchronous), f"the standbys of {primary} are {states}"
     return primary
 
 
-def _wait_ready(cluster: NetworkCluster) -> Node:
+def wait_ready(cluster: NetworkCluster) -> Node:
     """Waits until everything that protects the cluster is in place, and returns the primary."""
 
     def ready() -> Node:
         primary = _assert_recovered(cluster)
         assert cluster.etcd.serves(), "an etcd member is unavailable"
-        if cluster.dynamic["synchronous_mode"] == "quorum":
+        if cluster.dynamic.get("synchronous_mode") == "quorum":
             assert cluster.synchronous_standbys() == cluster.others(primary), "a standby is not in the quorum"
         for node in cluster.nodes:
-            assert not cluster.dynamic["failsafe_mode"] or node.name in cluster.json_key("failsafe"), f"{node} is not in the failsafe key"
-            if node.product.name == PGHERD:
+            assert not cluster.dynamic.get("failsafe_mode") or node.name in cluster.json_key("failsafe"), f"{node} is not in the failsafe key"
+            if node.product.name == PGHERD and cluster.dynamic.get("synchronous_mode"):
                 assert cluster.json_key(f"members/{node.name}").get("pgherd_early_failover"), f"{node} does not support early failover"
         return primary
 
-    return wait_until("a healthy synchronous cluster", ready, 180, _POLL_INTERVAL_S)
+    return wait_until("a healthy cluster", ready, 180, _POLL_INTERVAL_S)
 
 
 def _wait_stable(cluster: NetworkCluster, writers: Writers) -> None:
@@ -142,7 +143,7 @@ def _is_lost(session: Session) -> bool:
     return False
 
 
-def _server_start(node: Node) -> object:
+def server_start(node: Node) -> object:
     with contextlib.suppress(psycopg.Error):
         return query_value(node.conninfo(connect_timeout=10), "SELECT backend_start FROM pg_stat_activity WHERE backend_type = 'checkpointer'")
     return None
@@ -150,8 +151,7 @@ def _server_start(node: Node) -> object:
 
 def _promotions(cluster: NetworkCluster) -> Counter[str]:
     """By member. Only the server's log shows a promotion that was too short for any client."""
-    logs = {node.name: node.store_dir.with_name("postgres.log") if node.product.name == PGHERD else node.log_file for node in cluster.nodes}
-    return Counter({name: log.read_bytes().count(b"selected new timeline ID") for name, log in logs.items()})
+    return Counter({node.name: node.postgres_log.read_bytes().count(b"selected new timeline ID") for node in cluster.nodes})
 
 
 def _lost_commits(cluster: NetworkCluster, writers: Writers) -> int | None:
@@ -168,7 +168,7 @@ def _log(cluster: NetworkCluster, text: str) -> None:
 
 def measure(cluster: NetworkCluster, disturbance: Disturbance) -> Impact:
     """Runs a disturbance during writes, and waits for the recovery. `disturbance.log` has the times."""
-    primary = _wait_ready(cluster)
+    primary = wait_ready(cluster)
     machines = Machines(cluster, primary)
     # pgherd soon does the same, and an election in etcd would dominate the short disturbances.
     if machines.etcd(machines.primary).is_leader():
@@ -182,7 +182,7 @@ def measure(cluster: NetworkCluster, disturbance: Disturbance) -> Impact:
             sessions = [clients.enter_context(Session(conninfo)) for _ in range(IDLE_SESSIONS)]
             clients.enter_context(writers)
             wait_until("commits before the disturbance", lambda: len(writers.acks(primary.name)) >= _STABLE_COMMITS)
-            server_start, earlier_promotions = _server_start(primary), _promotions(cluster)
+            started_at, earlier_promotions = server_start(primary), _promotions(cluster)
             _log(cluster, f"begin: {disturbance.label} (primary {machines.primary}, standby {machines.standby})")
             start = writers.acks()[-1].at
             try:
@@ -208,7 +208,7 @@ def measure(cluster: NetworkCluster, disturbance: Disturbance) -> Impact:
         sessions_lost=sessions_lost,
         commits_without_standby=len(unreplicated),
         commits_despite_standby=sum(bool(healthy_standbys - {ack.target}) for ack in unreplicated),
-        primary="moved" if moved else "kept" if _server_start(primary) == server_start else "stopped",
+        primary="moved" if moved else "kept" if server_start(primary) == started_at else "stopped",
         promotions=promotions.total(),
         operator_needed=operator_needed,
         lost_commits=_lost_commits(cluster, writers),

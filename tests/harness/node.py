@@ -15,7 +15,7 @@ import psycopg
 from harness.config import PASSWORD, Config
 from harness.host import Host
 from harness.processes import Argument, Process, chown_to_postgres, find_processes, signal_all, spawn, unprivileged
-from harness.products import Product, postgres_bin_dir
+from harness.products import PGHERD, Product, postgres_bin_dir
 from harness.rest import RestClient
 from harness.wait import wait_until
 
@@ -51,6 +51,10 @@ class Node:
     def store_dir(self) -> Path:
         """The files of the managed store."""
         return self.data_dir.with_name(f"{self.data_dir.name}.pgherd") / "store"
+
+    @property
+    def postgres_log(self) -> Path:
+        return self.store_dir.with_name("postgres.log") if self.product.name == PGHERD else self.log_file
 
     def write_config(self) -> None:
         # JSON is valid YAML.
