@@ -6,9 +6,9 @@ NAME = switchover
 FORMAT = deb
 
 SUITES = default extended all contract explore nightly slow long walk versions packages image install \
-	alerts api backups busy chaos compat disks drivers hosts kubelets managed manual net restore smoke soak stores ui upgrade watchdog
+	alerts api backups busy chaos compat disks drivers hosts kubelets large managed manual net restore smoke soak stores ui upgrade watchdog
 # These suites combine the most features, and so are the most likely to fail.
-NIGHTLY_FIRST = hosts manual chaos restore upgrade managed busy net kubelets
+NIGHTLY_FIRST = hosts manual chaos restore upgrade managed busy large net kubelets
 # Every suite that .ci/run omits except those in SKIP, or those in ONLY.
 NIGHTLY = $(or $(ONLY),$(filter-out $(SKIP),$(NIGHTLY_FIRST) $(filter-out default extended all contract smoke nightly $(NIGHTLY_FIRST),$(SUITES))))
 BENCHMARKS = switchover failover handover early idle defaults api etcd outage layouts disturbances kubernetes pgbouncer workload
@@ -101,7 +101,7 @@ image: dist
 .PHONY: $(addprefix prepare-,$(SUITES))
 
 $(addprefix test-,$(SUITES)): test-%: prepare-%
-$(addprefix prepare-,alerts backups busy chaos disks drivers hosts kubelets managed manual net): $(if $(PACKAGED),dist,debug)
+$(addprefix prepare-,alerts backups busy chaos disks drivers hosts kubelets large managed manual net): $(if $(PACKAGED),dist,debug)
 $(addprefix prepare-,api compat restore soak stores ui upgrade watchdog): $(if $(PACKAGED),dist,build)
 prepare-image prepare-packages: dist
 prepare-long prepare-slow prepare-versions prepare-walk: deps
@@ -158,7 +158,7 @@ test-install:
 	sh scripts/install-deps git iproute2
 	CARGO="$(CARGO)" sh tests/packages/cargo-install
 
-test-alerts test-backups test-busy test-disks test-drivers test-hosts test-kubelets test-managed test-manual: test-%:
+test-alerts test-backups test-busy test-disks test-drivers test-hosts test-kubelets test-large test-managed test-manual: test-%:
 	$(test_env) sh scripts/test-system $* --program $(call tested,debug)
 
 test-net: test-%:

@@ -1,0 +1,222 @@
+"""Work that is slow but advances. The suite `large` and the benchmark `slow` share these scenarios. Requires root."""
+
+import contextlib
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+from harness.clients import Client, Pacing, Session, Target, query, query_value
+from harness.disturbances import DEFAULT_TTL, FAILOVER_TIMEOUT_S, Machines
+from harness.impact import server_start
+from harness.network import entered
+from harness.node import Node
+from harness.products import Product
+from harness.slow import LINK_MBIT, MB, STATEMENT_TIMEOUT_S, fill_buffers, long_checkpoint, shaped_links, slow_disk
+from harness.slow_cluster import Measurement, Outcome, running_cluster
+from harness.wait import wait_until
+
+# Twice as long as the slowest scenario should take.
+OPERATION_TIMEOUT_S = 240
+LOCK_WAIT_S = 2 * DEFAULT_TTL
+
+# Rows of this size are neither compressed nor moved to a TOAST table.
+_BULK_ROW_BYTES = 1900
+_CREATE_BULK = "CREATE TABLE bulk (padding text) WITH (autovacuum_enabled = off)"
+
+
+@dataclass(frozen=True)
+class Scenario:
+    name: str
+    label: str
+    # Starts the measurement, and returns after all limits have been removed.
+    action: Callable[[Measurement], None]
+    init_options: Sequence[str] = ()
+
+    def run(self, home: Path, product: Product, pgherd: Product) -> Outcome:
+        """Uses a new cluster of three databases. `pgherd` generates the configuration for either product."""
+        with running_cluster(home, product, pgherd, init_options=self.init_options) as cluster, Measurement(cluster) as measurement:
+            self.action(measurement)
+            return measurement.finish()
+
+
+def _command(measurement: Measurement, name: str, *arguments: str) -> str:
+    """Runs pgherd or patronictl once on a standby's machine. Returns the output of a failure, or an empty string."""
+    cluster = measurement.cluster
+    node = cluster.others(measurement.primary)[-1]
+    with entered(cluster.network.namespace(node.name)):
+        result = cluster.cli(name, cluster.scope, *arguments, "--force", node=node, timeout=OPERATION_TIMEOUT_S)
+    measurement.log(f"{name}: exit code {result.returncode}\n{result.stdout}{result.stderr}")
+    last_line = (result.stderr.strip() or result.stdout.strip()).rpartition("\n")[2]
+    return f"{name} exited with {result.returncode}: {last_line}" if result.returncode else ""
+
+
+def _require(measurement: Measurement, name: str, *arguments: str) -> None:
+    if error := _command(measurement, name, *arguments):
+        measurement.errors.append(error)
+
+
+def _candidate(measurement: Measurement) -> Node:
+    return measurement.cluster.synchronous_standbys()[0]
+
+
+def _switch_over(measurement: Measurement) -> None:
+    cluster, primary = measurement.cluster, measurement.primary
+    started_at = server_start(primary)
+    _require(measurement, "switchover", "--candidate", _candidate(measurement).name)
+
+    # patronictl returns before a long switchover has ended.
+    def has_ended() -> bool:
+        leader = cluster.leader()
+        assert leader and leader.rest.healthy("/primary"), "the cluster has no primary"
+        return leader is not primary or server_start(primary) not in (started_at, None)
+
+    wait_until("the end of the switchover", has_ended, OPERATION_TIMEOUT_S, interval=0.5)
+
+
+def _restart(measurement: Measurement) -> None:
+    _require(measurement, "restart", measurement.primary.name)
+
+
+def _stop_agent(measurement: Measurement) -> None:
+    if code := measurement.primary.terminate(OPERATION_TIMEOUT_S):
+        measurement.errors.append(f"the agent exited with {code}")
+    # Otherwise the agent could start again before another member has taken over.
+    standbys = measurement.cluster.others(measurement.primary)
+    wait_until("a new primary", lambda: any(node.rest.healthy("/primary") for node in standbys), FAILOVER_TIMEOUT_S)
+
+
+def _is_checkpointing(node: Node) -> bool:
+    return query_value(node.conninfo(), "SELECT wait_event IS DISTINCT FROM 'CheckpointerMain' FROM pg_stat_activity WHERE backend_type = 'checkpointer'")
+
+
+def _cancel_switchover(measurement: Measurement) -> None:
+    primary = measurement.primary
+    with ThreadPoolExecutor() as executor:
+        switchover = executor.submit(_command, measurement, "switchover", "--candidate", _candidate(measurement).name)
+        wait_until("the checkpoint begins", lambda: _is_checkpointing(primary))
+        measurement.wait_for_commits()
+        _require(measurement, "flush", "switchover")
+        if not switchover.result():
+            measurement.errors.append("the canceled switchover reported success")
+    # PostgreSQL cannot cancel a checkpoint, and a shutdown could still follow it.
+    wait_until("the checkpoint ends", lambda: not _is_checkpointing(primary), OPERATION_TIMEOUT_S, interval=0.5)
+
+
+def _with_checkpoint(name: str, label: str, seconds: int, operation: Callable[[Measurement], None]) -> Scenario:
+    def action(measurement: Measurement) -> None:
+        with long_checkpoint(measurement.cluster, measurement.primary, seconds):
+            measurement.start()
+            operation(measurement)
+
+    return Scenario(f"{name}_{seconds}", f"{label}; the checkpoint takes {seconds} s", action)
+
+
+def switchover(checkpoint_s: int) -> Scenario:
+    return _with_checkpoint("switchover", "switchover", checkpoint_s, _switch_over)
+
+
+def canceled_switchover(checkpoint_s: int) -> Scenario:
+    return _with_checkpoint("cancel", "canceled switchover", checkpoint_s, _cancel_switchover)
+
+
+def restart(checkpoint_s: int) -> Scenario:
+    return _with_checkpoint("restart", "restart of the primary", checkpoint_s, _restart)
+
+
+def agent_stop(checkpoint_s: int) -> Scenario:
+    return _with_checkpoint("stop", "stop of the primary's agent", checkpoint_s, _stop_agent)
+
+
+def _leave_slow_volume(measurement: Measurement) -> None:
+    fill_buffers(measurement.cluster, measurement.primary)
+    with slow_disk(measurement.primary, 2 * MB):
+        measurement.start()
+        _switch_over(measurement)
+
+
+def _load(session: Session, size_bytes: int) -> None:
+    statement = f"INSERT INTO bulk SELECT repeat('x', {_BULK_ROW_BYTES}) FROM generate_series(1, {size_bytes // _BULK_ROW_BYTES})"
+    session.query(statement, timeout=STATEMENT_TIMEOUT_S)
+
+
+class _ContinuousLoad(Client):
+    """Puts two standbys 64 MB behind, and then writes a little faster than they can receive."""
+
+    loads = 0
+
+    def step(self, session: Session, target: Target) -> float:
+        session.query("TRUNCATE bulk", timeout=STATEMENT_TIMEOUT_S)
+        _load(session, (8 if self.loads else 64) * MB)
+        self.loads += 1
+        return 1
+
+
+@contextlib.contextmanager
+def _authentication_blocked(primary: Node) -> Iterator[None]:
+    """Every new connection waits for pg_authid behind VACUUM FULL, which waits for a lock that a dump holds."""
+    conninfo = primary.conninfo(connect_timeout=10, tcp_user_timeout=0)
+    with contextlib.closing(primary.connect(connect_timeout=10, tcp_user_timeout=0)) as vacuum, Session(conninfo) as dump:
+        dump.query("BEGIN")
+        dump.query("SELECT count(*) FROM pg_authid")
+        vacuum.pgconn.send_query(b"VACUUM FULL pg_authid")
+        wait_until("VACUUM FULL waits", lambda: dump.query("SELECT FROM pg_locks WHERE relation = 'pg_authid'::regclass AND NOT granted"))
+        yield
+
+
+def _wait_for_catalog_lock(measurement: Measurement) -> None:
+    cluster, primary = measurement.cluster, measurement.primary
+    query(primary.conninfo(connect_timeout=10), _CREATE_BULK)
+    target = next(target for target in cluster.local_targets(tcp_user_timeout=0) if target.name == primary.name)
+    with shaped_links(cluster):
+        measurement.start()
+        with _ContinuousLoad(target, pacing=Pacing(after_failure=1)) as load:
+            wait_until("the bulk load runs", lambda: load.loads > 1)
+            with _authentication_blocked(primary):
+                time.sleep(LOCK_WAIT_S)
+
+
+class _RetriedLoad(Client):
+    """Loads once, as soon as its server is promoted. A standby needs about 35 s to receive the WAL."""
+
+    has_begun = has_committed = False
+
+    def step(self, session: Session, target: Target) -> float:
+        if not self.has_committed and not session.query("SELECT pg_is_in_recovery()")[0][0]:
+            self.has_begun = True
+            _load(session, 400 * MB)
+            self.has_committed = True
+        return 0.05
+
+
+def _retry_bulk_load(measurement: Measurement) -> None:
+    cluster, primary = measurement.cluster, measurement.primary
+    query(primary.conninfo(connect_timeout=10), _CREATE_BULK)
+    survivors = cluster.others(primary)
+    names = [node.name for node in survivors]
+    loads = {node: _RetriedLoad(target) for node, target in zip(cluster.nodes, cluster.local_targets(tcp_user_timeout=0), strict=True) if node in survivors}
+    with shaped_links(cluster), contextlib.ExitStack() as stack:
+        measurement.start()
+        for load in loads.values():
+            stack.enter_context(load)
+        # A standby that connects before the load begins would be in the state `streaming`.
+        with cluster.network.ports_blocked(names[:1], names[1:], range(primary.port, primary.port + 1)):
+            stack.enter_context(Machines(cluster, primary).powered_off(primary.name))
+            successor = wait_until("the load is retried", lambda: next((node for node in survivors if loads[node].has_begun), None), FAILOVER_TIMEOUT_S)
+            conninfo = successor.conninfo(connect_timeout=10)
+            wait_until("the load is ahead of the standby", lambda: query_value(conninfo, "SELECT pg_relation_size('bulk')") > 32 * MB)
+
+        def standby_states() -> list[str]:
+            return [state for (state,) in query(conninfo, "SELECT state FROM pg_stat_replication")]
+
+        wait_until("the standby is catching up", lambda: "catchup" in standby_states())
+        wait_until("the standby has caught up", lambda: loads[successor].has_committed and "streaming" in standby_states(), OPERATION_TIMEOUT_S, 0.5)
+
+
+SLOW_VOLUME = Scenario("slow_volume", "switchover away from a volume that writes 2 MB/s, with 100 MB dirty", _leave_slow_volume)
+CATALOG_LOCK = Scenario(
+    "catalog_lock", f"asynchronous, {LINK_MBIT} Mbit/s: `VACUUM FULL pg_authid` waits for {LOCK_WAIT_S} s while open sessions commit",
+    _wait_for_catalog_lock, init_options=("--async",),
+)
+BULK_LOAD = Scenario("bulk_load", f"a bulk load of 400 MB is retried right after a failover, at {LINK_MBIT} Mbit/s", _retry_bulk_load)

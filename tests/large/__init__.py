@@ -1,0 +1,1 @@
+"""Work that is slow but advances, on the slow profile of the harness."""

@@ -1,0 +1,59 @@
+"""The checkpoint before a planned shutdown is not downtime, however long it takes."""
+
+from collections.abc import Callable
+
+import pytest
+
+from harness import slow_scenarios
+from harness.slow_cluster import Outcome
+from harness.slow_scenarios import Scenario
+
+Measure = Callable[[Scenario], Outcome]
+
+# Allows for a debug build on a busy machine. The benchmark has the target of 1.5 s.
+MAX_DOWNTIME_S = 5
+# Longer than `ttl`.
+CHECKPOINT_S = 40
+
+
+def assert_no_outage(outcome: Outcome, checkpoint_s: int) -> None:
+    assert outcome.lost_commits == 0
+    assert not outcome.unclean_stop
+    assert outcome.write_gap_s <= MAX_DOWNTIME_S
+    assert outcome.no_primary_s <= MAX_DOWNTIME_S
+    assert not outcome.error
+    assert outcome.duration_s >= 0.8 * checkpoint_s, "the I/O limit did not slow down the checkpoint"
+
+
+@pytest.mark.parametrize("checkpoint_s", [20, pytest.param(CHECKPOINT_S, marks=pytest.mark.smoke), 60, 110])
+def test_switchover(measure: Measure, checkpoint_s: int) -> None:
+    outcome = measure(slow_scenarios.switchover(checkpoint_s))
+    assert_no_outage(outcome, checkpoint_s)
+    assert outcome.primary == "moved"
+
+
+def test_restart(measure: Measure) -> None:
+    outcome = measure(slow_scenarios.restart(CHECKPOINT_S))
+    assert_no_outage(outcome, CHECKPOINT_S)
+    assert outcome.primary == "restarted"
+
+
+def test_agent_stop(measure: Measure) -> None:
+    outcome = measure(slow_scenarios.agent_stop(CHECKPOINT_S))
+    assert_no_outage(outcome, CHECKPOINT_S)
+    assert outcome.primary == "moved"
+
+
+def test_canceled_switchover(measure: Measure) -> None:
+    outcome = measure(slow_scenarios.canceled_switchover(CHECKPOINT_S))
+    assert_no_outage(outcome, CHECKPOINT_S)
+    assert outcome.primary == "kept"
+    assert outcome.no_primary_s == 0
+
+
+def test_switchover_away_from_a_slow_volume(measure: Measure) -> None:
+    outcome = measure(slow_scenarios.SLOW_VOLUME)
+    assert outcome.lost_commits == 0
+    assert not outcome.unclean_stop
+    assert not outcome.error
+    assert outcome.primary == "moved"
