@@ -1,11 +1,10 @@
 """What stalls, network outages, reboots and DCS outages cost with pgherd and with Patroni."""
 
 import argparse
+import functools
 import itertools
 import json
 import math
-import multiprocessing
-import multiprocessing.connection
 import os
 import shutil
 import sys
@@ -17,6 +16,7 @@ from pathlib import Path
 
 from bench import report
 from bench.cli import installed_products, log, make_parser, positive_int, subset_of
+from bench.jobs import run_all
 from bench.outage.layout_clusters import ColocatedEtcdCluster
 from bench.outage.setups import DYNAMIC, Layout
 from harness.disturbances import ASYNCHRONOUS_ROLE, DISTURBANCES, Disturbance
@@ -36,8 +36,6 @@ PUBLISHED = {
     "frozen_3", "frozen_14", "link_8", "network_3", "network_8", "frozen_standby_3", "packet_loss",
     "reboot_primary", "reboot_standby", "blackout", "power_loss", "dcs_2", "dcs_1.3_no_failsafe",
 }
-# Creating a cluster takes much CPU time, and several at once would stall the others.
-START_INTERVAL_S = 4
 
 
 @dataclass(frozen=True)
@@ -100,8 +98,6 @@ def run_trial(trial: Trial, cluster: NetworkCluster) -> Impact:
 
 def run_batch(pending: list[Trial], installed: Sequence[Product]) -> None:
     """After an error, or if the cluster needs an operator, the remaining trials get a new cluster."""
-    # The parent forwards Ctrl-C as SIGTERM, and a second signal would interrupt the teardown.
-    os.setpgrp()
     while pending:
         trial, home = pending.pop(0), make_scratch_dir("disturbance")
         try:
@@ -115,22 +111,6 @@ def run_batch(pending: list[Trial], installed: Sequence[Product]) -> None:
             save_logs(home, trial.logs)
         finally:
             shutil.rmtree(home)
-
-
-def run_all(pending: Sequence[list[Trial]], installed: Sequence[Product], jobs: int) -> None:
-    try:
-        for batch in pending:
-            while len(workers := multiprocessing.active_children()) >= jobs:
-                multiprocessing.connection.wait([worker.sentinel for worker in workers])
-            multiprocessing.get_context("fork").Process(target=run_batch, args=(batch, installed)).start()
-            time.sleep(START_INTERVAL_S)
-        for worker in multiprocessing.active_children():
-            worker.join()
-    finally:
-        for worker in multiprocessing.active_children():
-            worker.terminate()
-        for worker in multiprocessing.active_children():
-            worker.join()
 
 
 def cell(rounds: Sequence[Impact]) -> str:
@@ -201,7 +181,8 @@ def main() -> None:
         log(f"results and logs: {arguments.results}")
         for trial in [] if arguments.resume else trials:
             trial.result_file.unlink(missing_ok=True)
-        run_all(batches([trial for trial in trials if not trial.impact()], arguments.per_cluster), installed, arguments.jobs)
+        pending = batches([trial for trial in trials if not trial.impact()], arguments.per_cluster)
+        run_all([functools.partial(run_batch, batch, installed) for batch in pending], arguments.jobs)
     report.publish("disturbances", render(trials, arguments), arguments.save)
     report.exit_if_missed([f"{trial}: {miss}" for trial in trials for miss in trial.misses()])
 
