@@ -78,10 +78,10 @@ def running(cluster: NetworkCluster, dynamic: Config) -> Iterator[NetworkCluster
             wait_ready(cluster).query(f"{CREATE_LEDGER}; CREATE USER {_USER} PASSWORD '{PASSWORD}'; GRANT INSERT ON ledger TO {_USER}")
             yield cluster
         finally:
-            abort(cluster)
+            _abort(cluster)
 
 
-def abort(cluster: NetworkCluster) -> None:
+def _abort(cluster: NetworkCluster) -> None:
     """A graceful shutdown would wait for the DCS, and a killed PostgreSQL would leak shared memory."""
 
     def servers() -> set[int]:

@@ -60,11 +60,14 @@ def shaped_links(cluster: NetworkCluster, mbit: int = LINK_MBIT) -> Iterator[Non
         yield
 
 
-def slow_disk(node: Node, bytes_per_second: int) -> AbstractContextManager[None]:
-    """All PostgreSQL processes of a node share this write rate. Commits queue behind a checkpoint's writes."""
+def slow_disk(node: Node, bytes_per_second: int, except_checkpointer: bool = False) -> AbstractContextManager[None]:
+    """All PostgreSQL processes of a node share this write rate. Commits queue behind a checkpoint's writes.
+
+    A process can have only one limit, so combining this with `slow_checkpointer` needs `except_checkpointer`.
+    """
 
     def postmaster_first() -> list[int]:
-        return sorted(node.postgres_pids())
+        return sorted(pid for pid in node.postgres_pids() if not (except_checkpointer and _is_checkpointer(pid)))
 
     return _limited(node, bytes_per_second, postmaster_first)
 
@@ -73,9 +76,13 @@ def slow_checkpointer(node: Node, bytes_per_second: int) -> AbstractContextManag
     """Limits only the checkpointer, so commits stay fast, as they do beside a checkpoint of many gigabytes."""
 
     def checkpointer() -> list[int]:
-        return [pid for pid in node.postgres_pids() if b"checkpointer" in _title(pid)]
+        return [pid for pid in node.postgres_pids() if _is_checkpointer(pid)]
 
     return _limited(node, bytes_per_second, checkpointer)
+
+
+def _is_checkpointer(pid: int) -> bool:
+    return b"checkpointer" in _title(pid)
 
 
 def _title(pid: int) -> bytes:
@@ -139,7 +146,12 @@ def fill_buffers(cluster: Cluster, primary: Node) -> None:
     with Session(primary.conninfo(connect_timeout=10)) as session:
         dirty_ballast(session)
         # Near the end of a segment, a checkpoint would also write the 16 MB of the next one.
-        ((position,),) = session.query("SELECT pg_switch_wal()::text", timeout=STATEMENT_TIMEOUT_S)
+        session.query("SELECT pg_switch_wal()", timeout=STATEMENT_TIMEOUT_S)
+    wait_for_replay(cluster, primary)
+
+
+def wait_for_replay(cluster: Cluster, primary: Node) -> None:
+    position = query_value(primary.conninfo(connect_timeout=10), "SELECT pg_current_wal_flush_lsn()::text")
     for standby in cluster.others(primary):
         replayed = f"SELECT pg_last_wal_replay_lsn() >= '{position}'"
         wait_until(f"{standby} replays up to {position}", lambda: query_value(standby.conninfo(), replayed), interval=0.5)

@@ -11,9 +11,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Literal, Self
 
-from harness.clients import INSERT_ROW, Pacing, Writers, create_ledger, missing_rows
+from harness.clients import INSERT_ROW, Pacing, Writers, missing_rows
 from harness.config import Config
-from harness.impact import abort, server_start, wait_ready
+from harness.impact import running, server_start, wait_ready
 from harness.init_cluster import InitCluster, PatroniInitCluster
 from harness.network import Network
 from harness.network_cluster import NetworkCluster
@@ -41,22 +41,20 @@ class _PatroniCluster(PatroniInitCluster):
         return config
 
 
+def create_cluster(home: Path, product: Product, pgherd: Product, network: Network, init_options: Sequence[str] = ()) -> NetworkCluster:
+    """Three databases from `pgherd init`, or Patroni's equivalent."""
+    if product.name == PGHERD:
+        return InitCluster(home, pgherd, 3, network, init_options)
+    return _PatroniCluster(home, product, pgherd, 3, network, init_options)
+
+
 @contextlib.contextmanager
-def running_cluster(home: Path, product: Product, pgherd: Product, databases: int = 3, init_options: Sequence[str] = ()) -> Iterator[NetworkCluster]:
-    """Starts a cluster from `pgherd init`, or Patroni's equivalent, with a ledger and a loop device for each database."""
+def running_cluster(home: Path, product: Product, pgherd: Product, init_options: Sequence[str] = ()) -> Iterator[NetworkCluster]:
+    """Starts the cluster of `create_cluster`, with a ledger and a loop device for each database."""
     with Network() as network:
-        cluster: NetworkCluster
-        if product.name == PGHERD:
-            cluster = InitCluster(home, pgherd, databases, network, init_options)
-        else:
-            cluster = _PatroniCluster(home, product, pgherd, databases, network, init_options)
-        with own_disks(cluster), cluster:
-            try:
-                cluster.start()
-                create_ledger(wait_ready(cluster).conninfo(connect_timeout=10))
-                yield cluster
-            finally:
-                abort(cluster)
+        cluster = create_cluster(home, product, pgherd, network, init_options)
+        with own_disks(cluster), running(cluster, {}):
+            yield cluster
 
 
 @dataclass(frozen=True)
