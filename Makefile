@@ -11,7 +11,7 @@ SUITES = default extended all contract explore nightly slow long walk versions p
 NIGHTLY_FIRST = hosts manual chaos restore upgrade managed busy large net kubelets
 # Every suite that .ci/run omits except those in SKIP, or those in ONLY.
 NIGHTLY = $(or $(ONLY),$(filter-out $(SKIP),$(NIGHTLY_FIRST) $(filter-out default extended all contract smoke nightly $(NIGHTLY_FIRST),$(SUITES))))
-BENCHMARKS = switchover failover handover early idle defaults api etcd outage layouts disturbances kubernetes pgbouncer workload
+BENCHMARKS = switchover failover handover early idle defaults api etcd outage layouts disturbances slow kubernetes pgbouncer workload
 FORMATS = deb rpm archive image
 
 # Tests with real servers wait for capacity (crates/testkit/src/capacity.rs), so this is only an
@@ -209,7 +209,7 @@ bench-early:
 bench-idle:
 	MALLOC_ARENA_MAX=1 sh bench/run --only idle
 
-bench-api bench-defaults bench-disturbances bench-etcd bench-layouts bench-switchover bench-workload: bench-%:
+bench-api bench-defaults bench-disturbances bench-etcd bench-layouts bench-slow bench-switchover bench-workload: bench-%:
 	PROGRAM=$*.py sh bench/run
 
 bench-kubernetes:
