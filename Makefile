@@ -170,7 +170,7 @@ test-soak:
 test-chaos:
 	$(test_env) sh scripts/test-system chaos --program $(call tested,debug) \
 		$(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) \
-		$(if $(INIT),--init $(INIT)) $(if $(DATABASES),--databases $(DATABASES)) \
+		$(if $(INIT),--init $(INIT)) $(if $(DATABASES),--databases $(DATABASES)) $(if $(PROFILE),--profile $(PROFILE)) \
 		$(if $(MODE),--mode $(MODE)) $(if $(STORE),--store $(STORE)) $(if $(LOAD),--load $(LOAD))
 
 # These selections have the features of `cargo test --workspace`, so nothing is compiled twice.

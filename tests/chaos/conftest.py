@@ -27,14 +27,20 @@ from .faults import Faults
 from .history import History, wall_clock
 from .managed_faults import ManagedStoreFaults
 from .runner import Run
+from .slow_profile import SlowProfile
 from .supervisor import Supervisor
 
 TTL = 8
 DISK_BYTES = 1 << 30
 # With 16 MB segments, the saved diverged WAL alone can reach its limit of 1 GiB.
 INIT_DISK_BYTES = 2 << 30
+# Adds space for the ballast, and for WAL that waits to be archived.
+SLOW_DISK_BYTES = 3 << 30
 INIT_OPTIONS = {"default": (), "async": ("--async",)}
 START_TIMEOUT = 300
+# By profile. Normally, pgherd needs about ten seconds, and the rest allows for a busy machine and for
+# TCP backoff. On the slow profile, a member may need several checkpoints and a rewind or a clone.
+RECOVERY_TIMEOUTS = {"normal": 180, "slow": 420}
 MODES: dict[str, Config] = {
     "asynchronous": {},
     "synchronous": {"synchronous_mode": "on"},
@@ -75,12 +81,19 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--failsafe", action="store_true", help="enable failsafe mode")
     parser.addoption("--only", choices=plan.KINDS, nargs="+", default=(), help="inject only these faults, one at a time")
     parser.addoption("--first", type=int, default=1, metavar="ROUND", help="skip the rounds before this one")
-    # pgherd needs about ten seconds. The rest allows for a busy machine and for TCP backoff.
-    parser.addoption("--recovery", type=int, default=180, metavar="SECONDS", help="the time limit for recovery after the last fault of a round")
+    parser.addoption("--recovery", type=int, metavar="SECONDS", help="the time limit for recovery after the last fault of a round")
     parser.addoption("--no-watchdog", action="store_true", help="do not reset a frozen primary in asynchronous mode")
     parser.addoption("--load", type=int, default=0, metavar="CLIENTS", help="instead of injecting faults, run pgbench with this many clients")
     parser.addoption("--init", choices=INIT_OPTIONS, help="use the configuration of pgherd init instead of --store, --mode and --failsafe")
+    parser.addoption("--profile", choices=RECOVERY_TIMEOUTS, default="normal", help="slow emulates a large database, and requires --init")
     parser.addoption("--no-workload", action="store_true", help="run only the clients of the checker")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    options = config.option
+    if options.profile == "slow" and (options.load or not options.init):
+        raise pytest.UsageError("--profile slow requires --init, and cannot be combined with --load")
+    options.recovery = options.recovery or RECOVERY_TIMEOUTS[options.profile]
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -137,9 +150,11 @@ def run(pytestconfig: pytest.Config, layout: plan.Layout, modes: Config, scratch
             cluster = create_cluster(base, layout, scratch_dir, pgherd, DYNAMIC | modes, network)
         if with_workload:
             configure_for_workload(cluster)
+        profile = SlowProfile(cluster) if pytestconfig.option.profile == "slow" else None
+        disk_bytes = SLOW_DISK_BYTES if profile else INIT_DISK_BYTES if init else DISK_BYTES
         # A tmpfs cannot be frozen.
         disk_type, faults_type = (Disk, ManagedStoreFaults) if managed else (MemoryDisk, Faults)
-        disks = {node: stack.enter_context(disk_type(node.home / "disk", INIT_DISK_BYTES if init else DISK_BYTES)) for node in cluster.machines}
+        disks = {node: stack.enter_context(disk_type(node.home / "disk", disk_bytes)) for node in cluster.machines}
         for node, disk in disks.items():
             node.data_dir = disk.path / "data"
             # PostgreSQL's log is on the disk, and must outlive it.
@@ -151,9 +166,13 @@ def run(pytestconfig: pytest.Config, layout: plan.Layout, modes: Config, scratch
                 stack.callback(disk.thaw)
         supervisor = stack.enter_context(Supervisor(cluster, log))
         create_ledger(cluster.wait_healthy(START_TIMEOUT).conninfo())
+        if profile:
+            profile.create_tables()
         workload = stack.enter_context(Workload(cluster)) if with_workload else None
+        if profile:
+            stack.enter_context(profile)
         # Only the checker's own deadlines may end a wait.
         targets = cluster.local_targets(sslmode="prefer" if init else "disable", tcp_user_timeout=0)
         checker = stack.enter_context(Checker(targets, history, synchronous))
         wait_until("the first writes are replicated", lambda: checker.assert_recovered(0) or True, START_TIMEOUT, 0.5)
-        yield Run(cluster, layout, faults_type(cluster, supervisor, disks, watchdog_timeout, log), checker, workload, log)
+        yield Run(cluster, layout, faults_type(cluster, supervisor, disks, watchdog_timeout, log), checker, workload, log, profile)

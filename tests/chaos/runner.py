@@ -19,9 +19,12 @@ from harness.workload import Workload
 from . import plan
 from .checker import Checker
 from .faults import Faults
+from .slow_profile import SlowProfile
 from .supervisor import Service, dcs_servers
 
 COMMAND_TIMEOUT = 180
+# A restart of all members waits for several long checkpoints.
+SLOW_COMMAND_TIMEOUT = 600
 
 
 def sleep_until(at: float) -> None:
@@ -36,10 +39,12 @@ def data_directory_timeline(node: Node) -> int:
 
 class Run:
     def __init__(
-        self, cluster: NetworkCluster, layout: plan.Layout, faults: Faults, checker: Checker, workload: Workload | None, log: Callable[[str], None]
+        self, cluster: NetworkCluster, layout: plan.Layout, faults: Faults, checker: Checker, workload: Workload | None, log: Callable[[str], None],
+        profile: SlowProfile | None = None,
     ) -> None:
         self.cluster, self.layout, self.faults, self.checker, self.log = cluster, layout, faults, checker, log
-        self.workload = workload
+        self.workload, self.profile = workload, profile
+        self.command_timeout = SLOW_COMMAND_TIMEOUT if profile else COMMAND_TIMEOUT
         self.rounds = self.refused_commands = self.reinitializations = 0
         self.injected: collections.Counter[str] = collections.Counter()
         self.recovery_times: list[float] = []
@@ -53,6 +58,8 @@ class Run:
     def inject(self, planned: plan.Round) -> None:
         """Starts and ends the faults of a round on schedule. Commands run concurrently."""
         self.rounds += 1
+        if self.profile:
+            self.profile.prepare_round()
         services = self._resolve_targets()
         self.announce(f"{planned}\n    {', '.join(f'{role}: {services[role].name}' for role in self.layout.nodes)}")
         events = [(fault.start, False, fault) for fault in planned.faults]
@@ -103,9 +110,9 @@ class Run:
         """Runs a pgherd command once, logs its output, and returns whether it succeeded."""
         description = f"pgherd {' '.join(arguments)}"
         try:
-            result = self.cluster.cli(*arguments, timeout=COMMAND_TIMEOUT)
+            result = self.cluster.cli(*arguments, timeout=self.command_timeout)
         except subprocess.TimeoutExpired:
-            self.log(f"{description}: no result after {COMMAND_TIMEOUT} s")
+            self.log(f"{description}: no result after {self.command_timeout} s")
             return False
         self.log(f"{description}: exit code {result.returncode}\n{result.stdout}{result.stderr}".strip())
         return result.returncode == 0
@@ -135,6 +142,7 @@ class Run:
             "abandoned timelines discarded": self.reinitializations,
             "slowest recovery": f"{max(self.recovery_times, default=0):.0f} s",
             **(self.workload.counts() if self.workload else {}),
+            **(self.profile.counts() if self.profile else {}),
         }
         self.announce("\n".join(f"  {name:32}{value}" for name, value in rows.items()))
         for stale_read in history.stale_reads:

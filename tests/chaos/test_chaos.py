@@ -28,7 +28,7 @@ def check_round(run: Run, planned: plan.Round, recovery_timeout: float) -> None:
 def test_random_faults(run: Run, pytestconfig: pytest.Config) -> None:
     options = pytestconfig.option
     setup = f"pgherd init ({options.init})" if options.init else f"mode {options.mode}, {options.store} store"
-    run.announce(f"\nseed {options.seed}, {setup}, {options.databases} databases, {options.minutes:g} minutes")
+    run.announce(f"\nseed {options.seed}, {setup}, {options.databases} databases, {options.profile} profile, {options.minutes:g} minutes")
     start = time.monotonic()
     try:
         for planned in plan.schedule(options.seed, options.minutes, run.layout, options.first, options.only):
