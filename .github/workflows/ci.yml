@@ -20,8 +20,8 @@ jobs:
       # The tests use Debian 12's PostgreSQL and etcd.
       image: rust:1-bookworm
       # An init process reaps the servers that tests kill; their data directories are in /dev/shm.
-      # The system tests need privileges to create namespaces and mounts.
-      options: --init --privileged --tmpfs /dev/shm:rw,exec,size=8g
+      # The system tests need privileges to create namespaces, mounts and cgroups.
+      options: --init --privileged --cgroupns=host --tmpfs /dev/shm:rw,exec,size=8g
     steps:
       - uses: actions/checkout@v4
         with:
@@ -32,6 +32,8 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
+      # Loop devices that the kernel adds later do not appear in a container's /dev.
+      - run: for n in $(seq 0 63); do [ -e "/dev/loop$n" ] || mknod "/dev/loop$n" b 7 "$n"; done
       - run: bash .ci/run
       - if: failure()
         uses: actions/upload-artifact@v4

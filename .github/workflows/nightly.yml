@@ -41,7 +41,7 @@ jobs:
     # The container of ci.yml.
     container:
       image: rust:1-bookworm
-      options: --init --privileged --tmpfs /dev/shm:rw,exec,size=8g
+      options: --init --privileged --cgroupns=host --tmpfs /dev/shm:rw,exec,size=8g
     steps:
       - uses: actions/checkout@v4
         with:
