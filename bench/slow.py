@@ -1,6 +1,7 @@
 """What long checkpoints, slow disks and slow or faulty links cost with pgherd and with Patroni."""
 
 import argparse
+import contextlib
 import functools
 import json
 import os
@@ -114,7 +115,9 @@ def run_trial(trial: Trial, installed: Sequence[Product]) -> None:
     product = next(product for product in installed if product.name == PRODUCTS[trial.product])
     start, home = time.monotonic(), make_scratch_dir("slow")
     try:
-        result = trial.row.measure(home, product, installed[0])
+        # The harness prints the output of failed commands, and stdout is for the table.
+        with contextlib.redirect_stdout(sys.stderr):
+            result = trial.row.measure(home, product, installed[0])
         trial.result_file.write_text(json.dumps(asdict(result)))
         log(f"{trial} ({time.monotonic() - start:.0f} s): {cell(result)}")
     except KeyboardInterrupt:
