@@ -46,6 +46,17 @@ def make_parser(description: str | None, rounds: int) -> argparse.ArgumentParser
     return parser
 
 
+def parse_trial_arguments(parser: argparse.ArgumentParser, name: str) -> argparse.Namespace:
+    """For a benchmark that saves each trial's result. The parser must have the option --products."""
+    parser.add_argument("--results", type=Path, default=TARGET / name, help="directory for the result and the logs of each trial")
+    parser.add_argument("--resume", action="store_true", help="measure only what that directory does not contain yet")
+    arguments = parser.parse_args()
+    if arguments.alone:
+        arguments.products.discard("patroni")
+    arguments.alone = "patroni" not in arguments.products
+    return arguments
+
+
 @contextlib.contextmanager
 def recording_failure(label: str, failures: list[str]) -> Iterator[None]:
     """Adds an error in the block to `failures`, so that the run continues and keeps its other results."""

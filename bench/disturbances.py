@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from bench import report
-from bench.cli import installed_products, log, make_parser, positive_int, subset_of
+from bench.cli import installed_products, log, make_parser, parse_trial_arguments, positive_int, subset_of
 from bench.jobs import run_all
 from bench.outage.layout_clusters import ColocatedEtcdCluster
 from bench.outage.setups import DYNAMIC, Layout
@@ -24,7 +24,7 @@ from harness.impact import Impact, measure, running
 from harness.init_cluster import InitCluster
 from harness.network import Network
 from harness.network_cluster import NetworkCluster
-from harness.paths import TARGET, make_scratch_dir, save_logs
+from harness.paths import make_scratch_dir, save_logs
 from harness.processes import clear_dcs_environment
 from harness.products import Product
 
@@ -157,13 +157,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.set_defaults(only=PUBLISHED)
     parser.add_argument("--jobs", type=positive_int, default=4, help="clusters that run at the same time")
     parser.add_argument("--per-cluster", type=positive_int, default=11, help="trials that reuse a cluster; 1 rules out effects of earlier trials")
-    parser.add_argument("--results", type=Path, default=TARGET / "disturbances", help="directory for the result and the logs of each trial")
-    parser.add_argument("--resume", action="store_true", help="measure only what that directory does not contain yet")
-    arguments = parser.parse_args()
-    if arguments.alone:
-        arguments.products.discard("patroni")
-    arguments.alone = "patroni" not in arguments.products
-    return arguments
+    return parse_trial_arguments(parser, "disturbances")
 
 
 def main() -> None:

@@ -14,12 +14,12 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from bench import report
-from bench.cli import installed_products, log, make_parser, positive_int, subset_of
+from bench.cli import installed_products, log, make_parser, parse_trial_arguments, positive_int, subset_of
 from bench.jobs import run_all
 from harness import link_faults, slow_scenarios
 from harness.impact import measure, running
 from harness.network import Network
-from harness.paths import TARGET, make_scratch_dir, save_logs
+from harness.paths import make_scratch_dir, save_logs
 from harness.processes import clear_dcs_environment
 from harness.products import PATRONI, PGHERD, Product
 from harness.slow_cluster import create_cluster
@@ -177,13 +177,7 @@ def parse_arguments() -> argparse.Namespace:
     for option, names in {"--only": [row.name for row in ROWS], "--products": list(PRODUCTS)}.items():
         parser.add_argument(option, type=subset_of(names), default=set(names), metavar="NAME,...", help=f"all, or any of {', '.join(names)}")
     parser.add_argument("--jobs", type=positive_int, default=2, help="clusters that run at the same time; 1 measures the products in turn")
-    parser.add_argument("--results", type=Path, default=TARGET / "slow", help="directory for the result and the logs of each trial")
-    parser.add_argument("--resume", action="store_true", help="measure only what that directory does not contain yet")
-    arguments = parser.parse_args()
-    if arguments.alone:
-        arguments.products.discard("patroni")
-    arguments.alone = "patroni" not in arguments.products
-    return arguments
+    return parse_trial_arguments(parser, "slow")
 
 
 def main() -> None:
