@@ -18,9 +18,8 @@ use pgherd_messages::coordinator::{
     OperationFinished, PostgresObserved, PostgresPromoted, UpgradeRecorded,
 };
 use pgherd_messages::postgres_operator::{Busy, OperatorCommand, StartOperation};
-use pgherd_messages::responder::Responder;
 use pgherd_postgres::{
-    Observer, OperationControl, Postgres, StopPreparation, WatchdogGate, complete_roles,
+    Observer, OperationControl, Postgres, WatchdogGate, checkpoint, complete_roles,
 };
 use pgherd_postmaster::GuardedUntil;
 use pgherd_process::task;
@@ -41,7 +40,6 @@ pub struct PostgresOperator {
     running: Option<Running>,
     reloaded: Option<Recipient<Reloaded>>,
     config: ConfigLane,
-    stop_preparation: StopPreparation,
     upgrade: Option<UpgradeLinks>,
 }
 
@@ -68,7 +66,6 @@ impl PostgresOperator {
             running: None,
             reloaded: None,
             config: ConfigLane::default(),
-            stop_preparation: StopPreparation::default(),
             upgrade: None,
         }
     }
@@ -138,14 +135,6 @@ impl PostgresOperator {
         Busy(running.id)
     }
 
-    fn prepare_stop(&mut self, responder: Responder<()>, ctx: &mut Context<Self>) {
-        let checkpoint = self.stop_preparation.checkpoint(self.server.clone());
-        mailbox::after(ctx, checkpoint, |(), operator, _| {
-            operator.stop_preparation.mark_completed();
-            responder.respond(());
-        });
-    }
-
     fn begin(
         &mut self,
         StartOperation {
@@ -164,12 +153,6 @@ impl PostgresOperator {
             (false, _) => OperationControl::new(None),
         });
         let stops = matches!(operation, Operation::Stop { .. });
-        let preparation = match operation {
-            Operation::Stop {
-                mode: StopMode::Fast,
-            } => std::mem::take(&mut self.stop_preparation),
-            _ => StopPreparation::default(),
-        };
         let made_primary = operation.needs_lock().then(|| self.server.clone());
         self.running = Some(Running {
             id,
@@ -209,7 +192,7 @@ impl PostgresOperator {
                 let (server, control) = (server.clone(), control.clone());
                 let description = operation.description();
                 on_own_thread(description, async move || {
-                    perform(&server, &operation, preparation, &control).await
+                    perform(&server, &operation, &control).await
                 })
                 .await
             };
@@ -353,10 +336,15 @@ impl Handler<OperatorCommand> for PostgresOperator {
                 self.server.set_synchronized_standby_slots(slots);
                 self.rewrite_config(ctx);
             }
-            OperatorCommand::PrepareRestart(prepare, responder) => {
-                self.request_trial(prepare, responder, ctx)
+            OperatorCommand::PrepareRestart(responder) => self.request_trial(responder, ctx),
+            OperatorCommand::Checkpoint(written, responder) => {
+                let server = self.server.clone();
+                let report = move |bytes| _ = written.send(bytes);
+                mailbox::spawn_response(
+                    responder,
+                    async move { checkpoint(&server, report).await },
+                );
             }
-            OperatorCommand::PrepareStop(responder) => self.prepare_stop(responder, ctx),
             OperatorCommand::RunTask(task, responder) => {
                 let work = perform::run_task(self.server.clone(), self.upgrade.clone(), task);
                 task::spawn(async move { responder.respond(work.await) });

@@ -6,7 +6,7 @@ use crate::callbacks::Announce;
 use crate::mailbox;
 use actix::prelude::*;
 use pgherd_dynamic_config::DynamicConfig;
-use pgherd_kernel::{CHECKPOINT_TIMEOUT, Command, Observation, ProbePurpose, Reason};
+use pgherd_kernel::{CheckpointReport, Command, Observation, ProbePurpose, Reason};
 use pgherd_messages::dcs_watcher::{Call, ChangeTimes, DcsCommand};
 use pgherd_messages::events::EventSink;
 use pgherd_messages::peer_prober::{ProbePeers, ProberCommand, RequestFailsafeAcks};
@@ -21,6 +21,7 @@ use pgherd_types::{
 };
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// Time allowed for a response after the receiver's own deadline.
 pub(super) const ACTOR_RESPONSE_GRACE: Duration = Duration::from_secs(1);
@@ -28,6 +29,7 @@ pub(super) const ACTOR_RESPONSE_GRACE: Duration = Duration::from_secs(1);
 /// Timeout for writing the lease record before moving to another lease or releasing the leader
 /// lock, and for writing the fencing vote before continuing an early failover.
 pub(super) const RECORD_TIMEOUT: Duration = Duration::from_millis(500);
+const CHECKPOINT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct Links {
     pub dcs: Recipient<DcsCommand>,
@@ -116,7 +118,7 @@ impl Coordinator {
                 sent_at,
                 timeout,
             } => self.query_standby(member, server, sent_at, timeout, ctx),
-            Command::Checkpoint => self.prepare_stop(ctx),
+            Command::Checkpoint => self.checkpoint(ctx),
             Command::RunTask(task) => self.run_task(task, ctx),
             Command::Reconnect => self.operate(OperatorCommand::ConnectToUpstream),
             Command::AlignSync {
@@ -257,13 +259,26 @@ impl Coordinator {
         });
     }
 
-    /// Requests a checkpoint. The kernel enforces its own timeout.
-    fn prepare_stop(&self, ctx: &mut Context<Self>) {
-        let timeout = CHECKPOINT_TIMEOUT + ACTOR_RESPONSE_GRACE;
-        let request = mailbox::request(&self.links.operator, OperatorCommand::PrepareStop);
-        let made = tokio::time::timeout(timeout, request);
-        mailbox::after(ctx, made, |_, coordinator, ctx| {
-            coordinator.turn(Observation::Checkpointed, ctx)
+    /// The operator abandons a checkpoint that makes no progress, so it always responds.
+    fn checkpoint(&self, ctx: &mut Context<Self>) {
+        let (sender, written) = watch::channel(0);
+        let request = mailbox::request(&self.links.operator, |responder| {
+            OperatorCommand::Checkpoint(sender, responder)
+        });
+        let reports = ctx.run_interval(CHECKPOINT_REPORT_INTERVAL, move |coordinator, ctx| {
+            let report = CheckpointReport::Written(*written.borrow());
+            coordinator.turn(Observation::Checkpoint(report), ctx);
+        });
+        mailbox::after(ctx, request, move |response, coordinator, ctx| {
+            ctx.cancel_future(reports);
+            let report = match response.unwrap_or_else(|cause| Err(err!("{cause}"))) {
+                Ok(()) => CheckpointReport::Completed,
+                Err(cause) => {
+                    log::warn!("skipping the checkpoint before the shutdown: {cause}");
+                    CheckpointReport::Abandoned
+                }
+            };
+            coordinator.turn(Observation::Checkpoint(report), ctx)
         });
     }
 

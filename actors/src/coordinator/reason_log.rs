@@ -31,9 +31,11 @@ impl ReasonLog {
             }
             _ => severity(reason),
         };
-        match status.progress {
-            Some(progress) => log::log!(level, "{text}: {progress}"),
-            None => log::log!(level, "{text}"),
+        let shutdown = status.checkpoint.filter(|it| it.is_shutdown);
+        match (status.progress, shutdown) {
+            (Some(progress), _) => log::log!(level, "{text}: {progress}"),
+            (None, Some(progress)) => log::log!(level, "{text}: {progress}"),
+            (None, None) => log::log!(level, "{text}"),
         }
         log::debug!("reason id: {}", reason.id());
         self.0 = Some((subject.to_owned(), now));

@@ -7,7 +7,7 @@ use actix::prelude::*;
 use pgherd_kernel::{Node, Observation};
 use pgherd_messages::coordinator::{FailsafeResponse, RequestFailsafe, RequestNodeOperation};
 use pgherd_messages::dcs_watcher::{DcsCommand, FreshCluster};
-use pgherd_messages::postgres_operator::{OperatorCommand, PrepareRestart};
+use pgherd_messages::postgres_operator::OperatorCommand;
 use pgherd_process::task::spawn_blocking;
 use pgherd_types::{NodeRequest, NodeRequestResult, PostgresState, RequestId, err};
 use std::collections::BTreeMap;
@@ -125,15 +125,8 @@ impl Coordinator {
         request: &NodeRequest,
     ) -> impl Future<Output = Option<Arc<PostgresState>>> + use<> {
         let is_restart = matches!(request, NodeRequest::Restart(_));
-        let now = pgherd_clock::now().mono;
-        let prepare = (is_restart && !self.kernel.is_busy()).then(|| {
-            let prepare = PrepareRestart {
-                begin_checkpoint: self.kernel.validate(request, now).is_ok(),
-            };
-            mailbox::request(&self.links.operator, |responder| {
-                OperatorCommand::PrepareRestart(prepare, responder)
-            })
-        });
+        let prepare = (is_restart && !self.kernel.is_busy())
+            .then(|| mailbox::request(&self.links.operator, OperatorCommand::PrepareRestart));
         async move {
             tokio::time::timeout(PREPARE_TIMEOUT, prepare?)
                 .await

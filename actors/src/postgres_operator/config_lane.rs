@@ -9,7 +9,6 @@ use actix::prelude::*;
 use pgherd_dynamic_config::DynamicConfig;
 use pgherd_messages::callbacks::Reloaded;
 use pgherd_messages::coordinator::PostgresObserved;
-use pgherd_messages::postgres_operator::PrepareRestart;
 use pgherd_messages::responder::Responder;
 use pgherd_postgres::{Postgres, announce_adoption, apply_dynamic, complete_roles, reload_config};
 use pgherd_process::task::spawn_blocking;
@@ -103,13 +102,9 @@ impl PostgresOperator {
 
     pub(super) fn request_trial(
         &mut self,
-        prepare: PrepareRestart,
         responder: Responder<Option<Arc<PostgresState>>>,
         ctx: &mut Context<Self>,
     ) {
-        if prepare.begin_checkpoint {
-            self.stop_preparation.begin_checkpoint(self.server.clone());
-        }
         self.config.trials.push(responder);
         self.apply_next_config(ctx);
     }

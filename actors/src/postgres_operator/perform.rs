@@ -4,9 +4,9 @@ use super::upgrade::{self, UpgradeLinks};
 use crate::backup_keeper::on_thread;
 use pgherd_backup::{check_restore, run_restore_step, switch_wal};
 use pgherd_postgres::{
-    OperationControl, Outcome, Postgres, StopPreparation, bootstrap, check_remote_site,
-    check_slot_copy, clone_by_basebackup, clone_from, copy_slots, follow, pre_promote, promote,
-    restore, rewind, start_primary, start_replica, stop_fast_after, stop_immediately,
+    OperationControl, Outcome, Postgres, bootstrap, check_remote_site, check_slot_copy,
+    clone_by_basebackup, clone_from, copy_slots, follow, pre_promote, promote, restore, rewind,
+    start_primary, start_replica, stop_fast, stop_immediately,
 };
 use pgherd_types::{Operation, OperationEnd, OperationTask, StopMode, TaskEnd};
 use pgherd_upgrade::{discard_staged_upgrade, run_upgrade_step, suspend_unprepared_archive};
@@ -16,7 +16,6 @@ use std::sync::Arc;
 pub(super) async fn perform(
     server: &Arc<Postgres>,
     operation: &Operation,
-    preparation: StopPreparation,
     control: &OperationControl,
 ) -> OperationEnd {
     let work = async {
@@ -27,7 +26,7 @@ pub(super) async fn perform(
         if starts(operation) && !server.archive_is_suspended() {
             suspend_unprepared_archive(server)?;
         }
-        let result = run(server, operation, preparation, control).await;
+        let result = run(server, operation, control).await;
         match copies_data(operation) {
             true => suspend_unprepared_archive(server).and(result),
             false => result,
@@ -60,7 +59,6 @@ pub(super) const fn copies_data(operation: &Operation) -> bool {
 async fn run(
     server: &Arc<Postgres>,
     operation: &Operation,
-    preparation: StopPreparation,
     control: &OperationControl,
 ) -> Outcome<()> {
     match operation {
@@ -96,7 +94,7 @@ async fn run(
         } => promote(server, *timeline, *min_lsn, *switches_wal, control).await,
         Operation::Stop {
             mode: StopMode::Fast,
-        } => stop_fast_after(server, preparation, control).await,
+        } => stop_fast(server, control).await,
         Operation::Stop {
             mode: StopMode::Immediate,
         } => stop_immediately(server, control),

@@ -308,7 +308,7 @@ async fn the_configuration_is_checked_before_a_restart_right_after_a_promotion()
     let restart = NodeRequest::Restart(RestartRequest::default());
     coordinator.do_send(RequestNodeOperation(restart));
     next(&mut orders, |command| match command {
-        OperatorCommand::PrepareRestart(prepare, _) => Some(prepare),
+        OperatorCommand::PrepareRestart(_) => Some(()),
         _ => None,
     })
     .await;

@@ -362,7 +362,14 @@ async fn serve(
     }
     let (requested_at, status) = (Instant::now(), published_status.load_full());
     shutdown.do_send(ShutdownRequested);
-    let _ = done.await;
+    tokio::select! {
+        _ = &mut done => {}
+        // A second signal skips the remaining checkpoints.
+        () = stop.recv() => {
+            shutdown.do_send(ShutdownRequested);
+            let _ = done.await;
+        }
+    }
     let server_remains = status.settings.pause && !reaper::is_needed();
     if !server_remains {
         addresses.when_removed(ADDRESS_TIMEOUT).await;

@@ -44,6 +44,7 @@ macro_rules! planted {
     };
 }
 
+mod checkpoint;
 mod cluster_operation;
 mod decide;
 mod decision;
@@ -93,9 +94,10 @@ pub use node::{
     Startup, Status,
 };
 pub use observation::Observation;
-pub use poolers::{CHECKPOINT_TIMEOUT, Change, PauseFailures};
+pub use poolers::{Change, PauseFailures};
 pub use reason::Reason;
 pub use slots::required_slots;
+pub use state::checkpoints::CheckpointReport;
 pub use state::dcs_rollback::{ClusterRole, DcsProgress};
 pub use state::failsafe::{FailsafeAck, FailsafeAcks};
 pub use state::lease::{LeaderLock, LeaseView};

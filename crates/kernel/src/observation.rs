@@ -1,6 +1,7 @@
 //! The observations that can change a view.
 
 use crate::early::EarlyFact;
+use crate::state::checkpoints::CheckpointReport;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -127,8 +128,8 @@ pub enum Observation {
     PoolersPaused(PauseResponse),
     /// Why this node's poolers cannot be paused or pointed at the leader; empty if they can.
     PoolerProblems(Vec<Error>),
-    /// The requested checkpoint has completed or failed.
-    Checkpointed,
+    /// The progress or the result of [`crate::Command::Checkpoint`].
+    Checkpoint(CheckpointReport),
     /// The result of a step of an early failover.
     Early(EarlyFact),
     /// A required watchdog has become unusable (true) or usable again (false).
@@ -144,6 +145,6 @@ pub enum Observation {
     UpgradeRecorded(UpgradeRecord),
     /// The result of [`crate::Command::RunTask`].
     TaskEnded(TaskEnd),
-    /// The agent must shut down.
+    /// The agent must shut down. A second request skips the remaining checkpoints.
     ShutdownRequested,
 }

@@ -1,8 +1,7 @@
 //! Pauses PgBouncer during a switchover, a planned restart of the primary, and the shutdown of its
 //! agent, so that clients wait instead of receiving errors.
 //!
-//! 1. PostgreSQL runs a checkpoint, for at most 30 s, while clients are still active. This shortens
-//!    the shutdown.
+//! 1. PostgreSQL runs its [checkpoints](crate::checkpoint) while clients are still active.
 //! 2. The leader publishes `pgherd_poolers.pause` in its member key, with a request number and a
 //!    heartbeat counter that increases every second.
 //! 3. Every member, including the leader, pauses the poolers in its own configuration and reports
@@ -27,7 +26,7 @@ mod memory;
 pub mod pause;
 mod route;
 
-pub use memory::{Change, Checkpoint, PoolerMemory, Received};
+pub use memory::{Change, PoolerMemory, Received};
 pub use route::{route, serving};
 
 use crate::View;
@@ -51,11 +50,6 @@ const BEATS_MISSED_MAX: u64 = 1;
 /// How long the leader waits for a member's first report. The member itself waits one second for an
 /// unresponsive pooler.
 const POOLER_REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How long the pause is postponed for the checkpoint. After that it begins even if the checkpoint
-/// is incomplete.
-pub const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(30);
-/// After this long, enough dirty buffers have accumulated to justify another checkpoint.
-const CHECKPOINT_MAX_AGE: Duration = Duration::from_secs(10);
 /// No pause exceeds `pause_timeout` by more than this. PgBouncer itself disconnects clients that
 /// have waited for 120 s.
 const PAUSE_OVERRUN_MAX: Duration = Duration::from_secs(60);
@@ -148,35 +142,6 @@ fn is_over(view: &View, change: &Change, now: Instant) -> bool {
 /// The longest pause that this node requests.
 pub(crate) fn pause_limit(view: &View) -> Duration {
     view.poolers.settings.pause_timeout + PAUSE_OVERRUN_MAX
-}
-
-/// The state of the checkpoint before a pause.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CheckpointState {
-    /// A checkpoint must be requested.
-    Due,
-    /// Wait for the checkpoint, at most until this time.
-    InProgress(Instant),
-    /// The shutdown will be short, or cannot be made shorter.
-    Over,
-}
-
-pub fn checkpoint(view: &View, now: Instant) -> CheckpointState {
-    let Some(Checkpoint {
-        requested_at,
-        ended_at,
-    }) = view.poolers.checkpoint
-    else {
-        return CheckpointState::Due;
-    };
-    let ends_at = ended_at.unwrap_or(requested_at + CHECKPOINT_TIMEOUT);
-    if now < ends_at {
-        CheckpointState::InProgress(ends_at)
-    } else if now < ends_at + CHECKPOINT_MAX_AGE {
-        CheckpointState::Over
-    } else {
-        CheckpointState::Due
-    }
 }
 
 /// The new or extended change, for a decision that needs a pause.

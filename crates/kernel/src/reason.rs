@@ -9,7 +9,9 @@ use crate::state::lineage::Diverged;
 use crate::sync::Bar;
 use alloc::string::String;
 use alloc::vec::Vec;
-use pgherd_types::{DiskUse, Error, HandoverKind, Lsn, MemberName, SystemId, Timeline};
+use pgherd_types::{
+    CheckpointProgress, DiskUse, Error, HandoverKind, Lsn, MemberName, SystemId, Timeline,
+};
 
 #[derive(Clone, PartialEq, Debug, strum::IntoStaticStr)]
 pub enum Reason {
@@ -166,6 +168,10 @@ pub enum Reason {
     // Operator requests
     /// PostgreSQL is being restarted on request.
     Restarting,
+    /// The primary is running a checkpoint to shorten a planned shutdown, and still serves clients.
+    Checkpointing {
+        progress: Option<CheckpointProgress>,
+    },
     /// PgBouncer is being paused before a planned shutdown of the primary.
     PausingPoolers { awaits: String },
     /// A restart was cancelled because transactions in PgBouncer did not finish within

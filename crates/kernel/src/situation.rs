@@ -6,7 +6,7 @@ use crate::operator::validation;
 use crate::state::operator_requests::PendingRequest;
 use crate::state::view::RunningOperation;
 use crate::verdict::Verdict;
-use crate::{LeaderLock, View, early};
+use crate::{LeaderLock, View, checkpoint, early};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use pgherd_types::{
@@ -158,7 +158,7 @@ impl<'v> Situation<'v> {
         {
             return Self::ReplicationSuspended(cluster, postgres);
         }
-        if view.must_stop_to_restart() {
+        if view.must_stop_to_restart() && !checkpoint::postpones_restart(view, now.mono) {
             return Self::Restart;
         }
         if let Some(restart) =

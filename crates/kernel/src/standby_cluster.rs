@@ -27,7 +27,7 @@ use crate::state::dcs_rollback::ClusterRole;
 use crate::state::update::ViewUpdate;
 use crate::steps::{follow_leader, set_upstream, start_unless_failing, write_once};
 use crate::verdict::Verdict;
-use crate::{Reason, View, status};
+use crate::{Reason, View, checkpoint, status};
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{Cluster, ControlData, DcsWrite, Instant, Now, Operation, Role, RunningServer};
 
@@ -94,7 +94,9 @@ pub fn leave(view: &View, running: &RunningServer, now: Instant) -> Option<Verdi
 /// that the other cluster can receive all its WAL, and keeps the lock.
 pub fn demote(view: &View, now: Instant) -> Verdict {
     let stop = Operation::FAST_STOP;
-    start_unless_failing(view, now, stop, Reason::DemotingToStandbyCluster)
+    // The shutdown follows in the decision in which the checkpoints end.
+    checkpoint::first(view, now, now)
+        .unwrap_or_else(|| start_unless_failing(view, now, stop, Reason::DemotingToStandbyCluster))
 }
 
 /// PostgreSQL is stopped and this node holds the lock. A former primary first publishes its

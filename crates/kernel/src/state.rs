@@ -1,6 +1,7 @@
 //! What one node knows. [`view::View`] is the whole; each other module owns one part of it.
 
 pub mod bypassed_sources;
+pub mod checkpoints;
 pub mod cluster_history;
 pub mod cluster_operation;
 pub mod commit_safety;

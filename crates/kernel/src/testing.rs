@@ -176,12 +176,14 @@ pub fn replica() -> Case {
     }
 }
 
-/// The leader.
+/// The leader. It has just run a checkpoint, so a planned shutdown begins at once.
 pub fn primary() -> Case {
-    replica()
-        .locked()
+    let case = replica();
+    let checkpoints = crate::state::checkpoints::Checkpoints::completed_at(case.now.mono);
+    case.locked()
         .running(server(false))
         .with_control(|c| c.standby_signal = false)
+        .with_view(|view| view.checkpoints = checkpoints)
 }
 
 impl Case {

@@ -12,7 +12,7 @@ use crate::state::requests::TrackedRequest;
 use crate::state::update::ViewUpdate;
 use crate::sync::{SyncStep, Waiting, duty, verification};
 use crate::verdict::Verdict;
-use crate::{Action, Upkeep, View, cluster_operation, early, poolers, registry, slots};
+use crate::{Action, Upkeep, View, checkpoint, cluster_operation, early, poolers, registry, slots};
 use alloc::boxed::Box;
 use core::time::Duration;
 use pgherd_types::{
@@ -41,7 +41,8 @@ pub fn owed(view: &View, now: Now, verdict: &Verdict) -> (Upkeep, Option<Instant
     owed.renewal(verdict);
     owed.leader_lease();
     owed.observe(verdict.needs_observation);
-    owed.upkeep.checkpoint = verdict.update == Some(ViewUpdate::RequestsCheckpoint);
+    owed.upkeep.checkpoint = checkpoint::is_awaited(view, verdict.update.as_ref(), now.mono)
+        && !view.checkpoints.is_running();
     owed.upkeep.reconnect = view.upstream.is_back() && view.operation.is_none();
     if owed.view.lease.current.is_some() && owed.view.cluster.get().is_some() {
         owed.member(verdict);
@@ -134,7 +135,7 @@ impl<'v> UpkeepPlanner<'v> {
         if let Some((id, end)) = validation::restart_ended(self.view, self.now) {
             self.upkeep.responses.extend(id.map(|id| (id, end)));
         }
-        if let Some(at) = validation::overdue_at(self.view) {
+        if let Some(at) = validation::overdue_at(self.view, self.now) {
             self.wake(at);
         }
         if let Some(ahead_ms) = self

@@ -9,6 +9,7 @@ use pgherd_types::{
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
@@ -52,11 +53,11 @@ pub enum OperatorCommand {
 
     /// Prepares a restart: applies all pending configuration changes and checks whether PostgreSQL
     /// would start with them. The response is a new observation.
-    PrepareRestart(PrepareRestart, Responder<Option<Arc<PostgresState>>>),
+    PrepareRestart(Responder<Option<Arc<PostgresState>>>),
 
-    /// PostgreSQL is about to be stopped. It runs a checkpoint while clients are still active, to
-    /// shorten the shutdown. The response is sent when the checkpoint has completed or failed.
-    PrepareStop(Responder<()>),
+    /// Runs a checkpoint beside any operation, and publishes the number of bytes written so far.
+    /// It is abandoned if it makes no progress.
+    Checkpoint(watch::Sender<u64>, Responder<Result<()>>),
     /// Runs beside any operation.
     RunTask(OperationTask, Responder<TaskEnd>),
     /// The upstream of this standby has just started. The standby reconnects at once instead of
@@ -89,12 +90,4 @@ pub struct StandbyFeedback {
     pub rows: bool,
     /// PostgreSQL may copy the logical slots of its primary itself (PostgreSQL 17 and later).
     pub copies: bool,
-}
-
-/// What the coordinator knows about a requested restart.
-#[derive(Clone, Debug)]
-pub struct PrepareRestart {
-    /// The restart will probably be accepted, so the checkpoint before the shutdown starts
-    /// immediately.
-    pub begin_checkpoint: bool,
 }

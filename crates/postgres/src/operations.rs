@@ -5,6 +5,7 @@ pub(crate) mod analyze;
 pub(crate) mod basebackup;
 pub mod bootstrap;
 pub(crate) mod by_hand;
+pub(crate) mod checkpoint;
 pub(crate) mod clone;
 pub(crate) mod copy_slots;
 mod crash_restart;

@@ -69,7 +69,7 @@ const RECONNECT_DELAYS_MS: [u64; 5] = [0, 200, 400, 800, 1600];
 /// The PostgreSQL server of one data directory.
 ///
 /// Only state that crosses actors belongs here. State that only observations use belongs in
-/// `Observer`, and an actor keeps its own state itself, as the operator keeps `StopPreparation`.
+/// `Observer`, and an actor keeps its own state itself.
 #[derive(Debug)]
 pub struct Postgres {
     /// The options that pgherd was started with. Used for values that never change, such as the

@@ -14,4 +14,4 @@ pub use sockets::may_have_peer;
 pub use status::{
     Stat, age, arguments, descendants, parent, sleep_number, start_ticks, waits_for_events,
 };
-pub use work::{WorkMeter, WorkTimer};
+pub use work::{WorkMeter, WorkTimer, written_bytes};

@@ -49,6 +49,11 @@ fn sum_of_fields(pid: i32, file: &str, names: &[&str]) -> u64 {
     text.lines().filter_map(value).sum()
 }
 
+/// The bytes that a process has passed to `write` calls.
+pub fn written_bytes(pid: i32) -> u64 {
+    sum_of_fields(pid, "io", &["wchar:"])
+}
+
 /// Compares the counters of processes between samples.
 #[derive(Debug, Default)]
 pub struct WorkMeter {

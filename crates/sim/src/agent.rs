@@ -11,8 +11,8 @@ use crate::postgres::{Postgres, Proc};
 use crate::world::{Ev, World};
 use pgherd_kernel::simulation::{margin_ms, slow_network};
 use pgherd_kernel::{
-    Command, LeaseView, Observation, ProbePurpose, Quiescent, Ready, Reason, Records, Startup,
-    Unmanaged,
+    CheckpointReport, Command, LeaseView, Observation, ProbePurpose, Quiescent, Ready, Reason,
+    Records, Startup, Unmanaged,
 };
 use pgherd_types::early::{ContactMember, PollMembers, RequestFencingVotes};
 use pgherd_types::{
@@ -313,7 +313,7 @@ impl World {
                 ..
             } => self.query_standby(n, member, sent_at, timeout),
             Command::Checkpoint => {
-                let fact = Box::new(Observation::Checkpointed);
+                let fact = Box::new(Observation::Checkpoint(CheckpointReport::Completed));
                 self.push(now + CHECKPOINT_MS, Ev::Turn { n, inc, fact });
             }
             Command::Reconnect => self.schedule_connect(n, RECONNECT_DELAY_MS),

@@ -8,6 +8,7 @@
 pub mod address;
 pub mod backup;
 pub mod callback;
+mod checkpoint;
 pub mod cluster;
 pub mod cluster_operation;
 pub mod condition;
@@ -58,6 +59,7 @@ pub mod writes;
 pub use address::{MEMBER_HEADER, addressee, authority, is_addressee};
 pub use backup::{BackupKind, BackupReport, LatestBackup};
 pub use callback::CallbackAction;
+pub use checkpoint::CheckpointProgress;
 pub use cluster::{Cluster, ConfigKey, Initialize, LeaderKey, LockEnd, StatusKey, StoreRecovery};
 pub use cluster_operation::{
     ClusterOperation, Ending, Keep, Lineage, Machines, MemberProgress, OperationKind,

@@ -1,8 +1,8 @@
 //! Cluster members, as described by their member keys.
 
 use crate::{
-    BackupReport, CopyProgress, Error, LeaseId, Lsn, MemberPoolers, MemberProgress,
-    ScheduledRestart, ServerPhase, StandbyLag, Tags, Timeline, Upstream, kept_name,
+    BackupReport, CheckpointProgress, CopyProgress, Error, LeaseId, Lsn, MemberPoolers,
+    MemberProgress, ScheduledRestart, ServerPhase, StandbyLag, Tags, Timeline, Upstream, kept_name,
 };
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
@@ -10,6 +10,9 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use strum::IntoStaticStr;
+
+/// Commands that wait for a checkpoint take a change of the member key for progress.
+const CHECKPOINT_PUBLISH_INTERVAL_S: u64 = 5;
 
 /// A member's name, unique in its cluster.
 #[derive(
@@ -206,6 +209,9 @@ pub struct MemberDoc {
     pub etcd_ms: Option<u64>,
     /// pgherd extension, during a clone or rewind.
     pub progress: Option<CopyProgress>,
+    /// pgherd extension, during a long fast shutdown or the checkpoints before it. It changes every
+    /// few seconds, and the member abandons either if it stalls.
+    pub checkpoint: Option<CheckpointProgress>,
     /// pgherd extension: how far the members that stream from this one are behind it.
     pub standbys: BTreeMap<MemberName, StandbyLag>,
     /// pgherd extension, on the leader: the members whose cascading standbys should stream from the
@@ -284,6 +290,12 @@ impl MemberDoc {
                 done_bytes: 0,
                 total_bytes: None,
                 eta_s: None,
+                ..it
+            }),
+            checkpoint: self.checkpoint.map(|it| CheckpointProgress {
+                elapsed_s: it.elapsed_s / CHECKPOINT_PUBLISH_INTERVAL_S,
+                written_bytes: 0,
+                expected_pause_s: it.expected_pause_s.map(|_| 0),
                 ..it
             }),
             standbys: standbys.map(|name| (name, StandbyLag::default())).collect(),

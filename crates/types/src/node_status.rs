@@ -2,10 +2,10 @@
 //! a reader must compare their deadlines with the boot-time clock.
 
 use crate::{
-    Candidacy, Cluster, CopyProgress, Counts, DcsSurvey, Disk, EarlyReport, Error, FailoverSummary,
-    Instant, LeaderLoss, LeaseId, MemberName, PostgresState, Resignation, Revision, Role,
-    ScheduledRestart, ServerPhase, Settings, SlotNote, SlowNetwork, StoreDescription, SystemId,
-    Tags, Timeline, WallTime,
+    Candidacy, CheckpointProgress, Cluster, CopyProgress, Counts, DcsSurvey, Disk, EarlyReport,
+    Error, FailoverSummary, Instant, LeaderLoss, LeaseId, MemberName, PostgresState, Resignation,
+    Revision, Role, ScheduledRestart, ServerPhase, Settings, SlotNote, SlowNetwork,
+    StoreDescription, SystemId, Tags, Timeline, WallTime,
 };
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -105,6 +105,8 @@ pub struct NodeStatus {
     pub resignation: Option<Resignation>,
     /// The progress of a running clone or rewind.
     pub progress: Option<CopyProgress>,
+    /// The progress of a long fast shutdown, or of the checkpoints before it.
+    pub checkpoint: Option<CheckpointProgress>,
     /// The last loss of the leader lock by any member.
     pub leader_loss: Option<LeaderLoss>,
     /// The member that remains the leader in failsafe mode, although its key is gone.

@@ -32,7 +32,7 @@ impl CopyProgress {
 }
 
 /// The units of `pg_size_pretty`.
-fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     let (shift, unit) = [(40, "TB"), (30, "GB"), (20, "MB")]
         .into_iter()
         .find(|(shift, _)| bytes >> shift > 0)

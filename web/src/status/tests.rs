@@ -69,6 +69,7 @@ pub fn replica() -> NodeStatus {
         lease: None,
         troubles: Vec::new(),
         progress: None,
+        checkpoint: None,
         resignation: None,
         leader_loss: None,
         failsafe_leader: None,

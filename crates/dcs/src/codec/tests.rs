@@ -117,6 +117,7 @@ fn full_member() -> MemberDoc {
         shared_settings: Default::default(),
         etcd_ms: Some(8),
         progress: None,
+        checkpoint: None,
         standbys: Default::default(),
         runs_operations: true,
         operation: Some(pgherd_types::MemberProgress {

@@ -5,6 +5,7 @@ use super::member_steps::{abandon_data, acquire_when_free, step_down, stop, stop
 use super::restore_phases::{abort, abort_cause, ended, has_archived, result, up_to};
 use super::restore_without_primary::{self as without_primary, is_in_first_phase, stops_all};
 use super::upgrade_state::{has_missed, stopped_at};
+use crate::checkpoint;
 use crate::lineage::precedes_restore;
 use crate::poolers::pause::{Pausing, pause_first};
 use crate::state::update::ViewUpdate;
@@ -141,6 +142,9 @@ fn stop_primary(
     }
     if view.dcs_lost_since.is_some() {
         return None;
+    }
+    if let Some(verdict) = checkpoint::first(view, view.cluster_operation.since(), now) {
+        return Some(verdict);
     }
     match pause_first(view, now) {
         Pausing::Step(step) => Some(*step),

@@ -4,6 +4,7 @@
 use super::member_steps::{abandon_data, acquire_when_free, step_down, stop, stop_at};
 use super::upgrade_phases::abort_cause;
 use super::upgrade_state::{abort, is_committed, is_in_force, lineage, record, stopped_at};
+use crate::checkpoint;
 use crate::poolers::pause::{Pausing, pause_first};
 use crate::state::update::ViewUpdate;
 use crate::steps::{start_unless_failing, write_once};
@@ -100,6 +101,9 @@ fn convert(
             wait("recording the shutdown checkpoint")
         }
         UpgradePhase::Stopping if may_continue && view.dcs_lost_since.is_none() => {
+            if let Some(verdict) = checkpoint::first(view, view.cluster_operation.since(), now) {
+                return Some(verdict);
+            }
             match pause_first(view, now) {
                 Pausing::Step(step) => Some(*step),
                 Pausing::Done => stop(view, reason, now),

@@ -15,7 +15,7 @@ use crate::steps::{
 };
 use crate::sync::{SyncStep, duty};
 use crate::verdict::Verdict;
-use crate::{LeaderLock, Reason, View, standby_cluster};
+use crate::{LeaderLock, Reason, View, checkpoint, standby_cluster};
 use core::time::Duration;
 use pgherd_types::{
     Cluster, DcsWrite, Initialize, Instant, Now, Operation, RunningServer, SyncMode, Timeline,
@@ -75,6 +75,7 @@ pub fn leading(view: &View, cluster: &Cluster, running: &RunningServer, at: Now)
         (Some(ours), Some(Initialize::Done(key))) if ours != *key => {
             Verdict::hold(Reason::LeaderWithForeignInitialize { ours, key: *key })
         }
+        _ if checkpoint::is_awaited(view, None, now) => checkpoint::wait(view, now),
         _ => deadline::enforce(view, Verdict::hold(Reason::LeaderWithLock { me }), now),
     }
 }

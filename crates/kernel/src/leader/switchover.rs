@@ -12,6 +12,10 @@
 //! restart, the leader waits up to 10 s before the shutdown, because a standby that connects later
 //! would miss the last commits.
 //!
+//! The [checkpoints](crate::checkpoint) begin once a successor is found. If they take long, the
+//! checks are repeated afterwards. The candidate then gets 10 s to pass them, because a checkpoint
+//! causes a burst of full-page writes.
+//!
 //! When a scheduled switchover is due, the leader first rewrites it in the DCS as an immediate
 //! request, so it is either cancelled or executed, never both. A request that is overdue by more
 //! than 1.5 times `loop_wait` is discarded. A failed request is removed rather than retried, so
@@ -23,12 +27,12 @@ use crate::leader::sites;
 use crate::leader::step_down::begin_handover;
 use crate::poolers::pause::{Pausing, pause_first};
 use crate::state::leadership::Handover;
-use crate::state::peers::PROBE_INTERVAL;
+use crate::state::peers::{PROBE_INTERVAL, ROUND_MAX_AGE};
 use crate::state::requests::RELEASE;
 use crate::state::update::ViewUpdate;
 use crate::steps::{release_once, write_once};
 use crate::verdict::Verdict;
-use crate::{Reason, View};
+use crate::{Reason, View, checkpoint};
 use core::time::Duration;
 use pgherd_types::{
     Cluster, DcsWrite, Error, FailoverKey, HandoverKind, Instant, Lsn, MemberName, Now, PeerReport,
@@ -77,8 +81,15 @@ pub fn requested(
     if let Some(cause) = validation_error(view, key).or_else(|| release_obstacle(view, at)) {
         return Some(clear(view, key, cause, at));
     }
+    let requested_at = view.history.request_seen_at().unwrap_or_default();
+    if view.checkpoints.are_in_progress_for(requested_at)
+        && let Some(verdict) = checkpoint::first(view, requested_at, at)
+    {
+        return Some(verdict);
+    }
     // Responses that predate the request cannot be compared with this node's current position.
-    let requested_after = view.history.request_seen_at().unwrap_or_default();
+    let checkpointed_at = long_checkpoint_ended_at(view, requested_at);
+    let requested_after = checkpointed_at.unwrap_or(requested_at);
     // The operator may have noticed a hang first, and a clean shutdown would then not complete.
     // A consumer may have just created or dropped a slot. A standby leader's successor must reach
     // the observed position.
@@ -108,7 +119,8 @@ pub fn requested(
     let found = find(view, cluster, &wanted, at);
     if !running.in_recovery
         && at < requested_after + CONNECT_TIMEOUT
-        && candidates_connect(view, cluster, key, &found)
+        && (candidates_connect(view, cluster, key, &found)
+            || (checkpointed_at.is_some() && matches!(found, CandidateSearch::NoCandidate(_))))
     {
         let reason = Reason::AwaitingCandidate {
             candidate: key.candidate.clone(),
@@ -122,7 +134,9 @@ pub fn requested(
     };
     match found {
         CandidateSearch::Probing(step) => Some(*step),
-        CandidateSearch::Able(able) if needs_replay && awaits_replay(view, key, &able) => {
+        CandidateSearch::Able(able)
+            if needs_replay && awaits_replay(view, key, &able, requested_after) =>
+        {
             Some(if may_wait {
                 probe_again(
                     view,
@@ -166,18 +180,30 @@ pub fn requested(
         CandidateSearch::Able(_) if running.in_recovery => {
             Some(hand_standby_over(view, cluster, running, key.kind(), at))
         }
-        CandidateSearch::Able(_) => Some(match pause_first(view, at) {
-            Pausing::Step(step) => *step,
-            Pausing::Done => begin_handover(view, Handover::Requested(key.clone()), at),
-            Pausing::Cancelled(cause) => clear(view, key, cause, at),
-        }),
+        CandidateSearch::Able(_) => {
+            checkpoint::first(view, requested_at, at).or_else(|| match pause_first(view, at) {
+                Pausing::Step(step) => Some(*step),
+                Pausing::Done => Some(begin_handover(view, Handover::Requested(key.clone()), at)),
+                Pausing::Cancelled(cause) => Some(clear(view, key, cause, at)),
+            })
+        }
     }
+}
+
+/// After long checkpoints the candidates are checked again, as for a new request.
+fn long_checkpoint_ended_at(view: &View, requested_at: Instant) -> Option<Instant> {
+    let (began_at, ended_at) = view.checkpoints.completed_for(requested_at)?;
+    (ended_at > began_at + ROUND_MAX_AGE).then_some(ended_at)
 }
 
 /// A promotion must first replay all WAL, so a switchover requires a candidate that has replayed
 /// what this primary had written before the request.
-fn awaits_replay(view: &View, key: &FailoverKey, able: &[MemberName]) -> bool {
-    let requested_at = view.history.request_seen_at().unwrap_or_default();
+fn awaits_replay(
+    view: &View,
+    key: &FailoverKey,
+    able: &[MemberName],
+    requested_at: Instant,
+) -> bool {
     let lags = &view.standby_lags;
     let written = lags
         .position_at(requested_at)

@@ -73,7 +73,8 @@ pub enum Command {
         sent_at: Instant,
         timeout: Duration,
     },
-    /// Run a checkpoint in preparation for a shutdown.
+    /// Run a checkpoint in preparation for a shutdown. The driver must report its end, and abandon
+    /// it if it makes no progress.
     Checkpoint,
     /// Make this standby reconnect immediately, because its upstream has just started.
     Reconnect,

@@ -6,7 +6,7 @@ use crate::state::operator_requests::PendingRequest;
 use crate::state::update::ViewUpdate;
 use crate::sync::duty;
 use crate::verdict::Verdict;
-use crate::{Reason, View, poolers};
+use crate::{Reason, View, checkpoint, poolers};
 use pgherd_types::{Instant, Operation, ScheduledRestart, SyncMode};
 
 /// Stops PostgreSQL. The rule for a stopped server then starts it again.
@@ -52,11 +52,13 @@ pub fn scheduled(view: &View, restart: &ScheduledRestart, now: Instant) -> Verdi
 
 /// Begins a restart that was scheduled or that the agent itself requires.
 pub fn begin(view: &View, begun: ViewUpdate, now: Instant) -> Verdict {
-    let verdict = if view.settings.sync_mode() == SyncMode::Off && !poolers::exist(view) {
+    let needs_checkpoint = checkpoint::first(view, now, now).is_some();
+    let is_asynchronous = view.settings.sync_mode() == SyncMode::Off;
+    let verdict = if is_asynchronous && !poolers::exist(view) && !needs_checkpoint {
         restart(view, now)
     } else {
         // Before the stop, the member key must exclude this standby from synchronous replication,
-        // and the poolers must be paused.
+        // a primary must run its checkpoints, and the poolers must be paused.
         Verdict::hold_until(
             Reason::Restarting,
             now + core::time::Duration::from_millis(1),

@@ -3,7 +3,7 @@
 use crate::lineage::precedes_restore;
 use crate::state::operator_requests::PendingRequest;
 use crate::state::view::{FinishedOperation, RunningOperation};
-use crate::{View, cluster_operation};
+use crate::{View, checkpoint, cluster_operation};
 use alloc::borrow::ToOwned;
 use core::time::Duration;
 use pgherd_types::{
@@ -11,8 +11,8 @@ use pgherd_types::{
     RestartFilter, RestartRequest, Role, ScheduledRestart, Server, err,
 };
 
-/// The time allowed for the shutdown in a restart, in addition to the start timeout.
-const STOP_ALLOWANCE: Duration = Duration::from_secs(60);
+/// The time allowed for the short steps of a restart, in addition to the start timeout.
+const STEP_ALLOWANCE: Duration = Duration::from_secs(60);
 
 /// Checks whether the request is acceptable now. The error is the response to the client.
 pub fn validate(view: &View, request: &NodeRequest, now: Instant) -> Result<(), NodeRequestResult> {
@@ -61,6 +61,7 @@ pub fn validate(view: &View, request: &NodeRequest, now: Instant) -> Result<(), 
             Err(NodeRequestResult::AlreadyScheduled)
         }
         NodeRequest::ScheduleRestart(_) => Ok(()),
+        NodeRequest::CancelRestart if checkpoint::postpones_restart(view, now) => Ok(()),
         NodeRequest::CancelRestart if view.operator.scheduled_restart().is_none() => {
             Err(NodeRequestResult::NothingScheduled)
         }
@@ -149,10 +150,9 @@ pub fn same_server(view: &View, restart: &ScheduledRestart) -> bool {
 pub fn restart_ended(view: &View, now: Instant) -> Option<(Option<RequestId>, NodeRequestResult)> {
     let Some(PendingRequest::Restart {
         id,
-        timeout,
-        at,
         stopped_at,
         failed,
+        ..
     }) = view.operator.pending()
     else {
         return None;
@@ -160,8 +160,8 @@ pub fn restart_ended(view: &View, now: Instant) -> Option<(Option<RequestId>, No
     if let Some(cause) = failed {
         return Some((*id, NodeRequestResult::Failed(cause.clone())));
     }
-    let allowed = timeout.unwrap_or(view.settings.start_timeout()) + STOP_ALLOWANCE;
-    let overdue = (now >= *at + allowed).then_some((*id, NodeRequestResult::StillStarting));
+    let overdue = overdue_at(view, now).filter(|at| now >= *at);
+    let overdue = overdue.map(|_| (*id, NodeRequestResult::StillStarting));
     let Some(stopped_at) = *stopped_at else {
         return overdue;
     };
@@ -194,12 +194,25 @@ pub fn restart_ended(view: &View, now: Instant) -> Option<(Option<RequestId>, No
     }
 }
 
-/// When the pending restart times out.
-pub fn overdue_at(view: &View) -> Option<Instant> {
-    let Some(PendingRequest::Restart { timeout, at, .. }) = view.operator.pending() else {
+/// When the pending restart times out. The checkpoints and the shutdown do not count, because they
+/// are bounded by their lack of progress.
+pub fn overdue_at(view: &View, now: Instant) -> Option<Instant> {
+    let Some(PendingRequest::Restart {
+        timeout,
+        at,
+        stopped_at,
+        ..
+    }) = view.operator.pending()
+    else {
         return None;
     };
-    Some(*at + timeout.unwrap_or(view.settings.start_timeout()) + STOP_ALLOWANCE)
+    let is_stopping = view.operation.as_ref().is_some_and(|it| it.is_stop());
+    if stopped_at.is_none() && (is_stopping || checkpoint::postpones_restart(view, now)) {
+        return None;
+    }
+    let checkpointed_at = view.checkpoints.completed_for(*at).map(|(_, end)| end);
+    let since = stopped_at.or(checkpointed_at).unwrap_or(*at);
+    Some(since + timeout.unwrap_or(view.settings.start_timeout()) + STEP_ALLOWANCE)
 }
 
 /// Whether the server has started or is still starting. Cancelling the start of a standby only
@@ -230,7 +243,13 @@ impl View {
                 }
             }
             NodeRequest::ScheduleRestart(restart) => self.operator.schedule(Some(restart)),
-            NodeRequest::CancelRestart => self.operator.schedule(None),
+            NodeRequest::CancelRestart => {
+                self.operator.schedule(None);
+                if checkpoint::postpones_restart(self, now) {
+                    let cause = err!("it was canceled during the checkpoint");
+                    self.operator.restart_failed(&cause);
+                }
+            }
             NodeRequest::Reinitialize { from_leader, .. } => {
                 self.operator.begin_reinitialization(from_leader, now);
             }

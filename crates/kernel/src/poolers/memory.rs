@@ -15,14 +15,6 @@ pub struct Change {
     pub stops: bool,
 }
 
-/// A checkpoint that runs before the pause, to shorten the shutdown.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Checkpoint {
-    pub requested_at: Instant,
-    /// When the checkpoint completed or failed.
-    pub ended_at: Option<Instant>,
-}
-
 /// A pause request, as last read from the DCS.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Received {
@@ -47,7 +39,6 @@ pub struct PoolerMemory {
     pub settings: PoolerSettings,
     /// The change for which this node requests a pause, if any.
     pub change: Option<Change>,
-    pub checkpoint: Option<Checkpoint>,
     pub heard: Option<Received>,
     /// The number of the last pause that this node requested.
     pub last_number: u64,

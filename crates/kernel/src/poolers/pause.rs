@@ -1,7 +1,7 @@
 //! Pauses PgBouncer before a planned shutdown of PostgreSQL, so that clients wait instead of
 //! receiving errors.
 
-use crate::poolers::{self, CheckpointState, Progress};
+use crate::poolers::{self, Progress};
 use crate::state::update::ViewUpdate;
 use crate::verdict::Verdict;
 use crate::{Reason, View};
@@ -36,16 +36,7 @@ pub(crate) fn pause_first(view: &View, now: Instant) -> Pausing {
         Pausing::Step(Box::new(step.with_update(ViewUpdate::PausesPoolers)))
     };
     let Some(change) = poolers::current(view, now) else {
-        return match poolers::checkpoint(view, now) {
-            CheckpointState::Over => {
-                wait("all members".to_owned(), now + PAUSE_CONFIRMATION_INTERVAL)
-            }
-            CheckpointState::InProgress(until) => Pausing::Step(Box::new(awaits_checkpoint(until))),
-            CheckpointState::Due => {
-                let step = awaits_checkpoint(now + poolers::CHECKPOINT_TIMEOUT);
-                Pausing::Step(Box::new(step.with_update(ViewUpdate::RequestsCheckpoint)))
-            }
-        };
+        return wait("all members".to_owned(), now + PAUSE_CONFIRMATION_INTERVAL);
     };
     match poolers::progress(view, change, now) {
         Progress::Paused => Pausing::Done,
@@ -58,12 +49,6 @@ pub(crate) fn pause_first(view: &View, now: Instant) -> Pausing {
             }
         },
     }
-}
-
-/// Clients are not paused during the checkpoint.
-fn awaits_checkpoint(until: Instant) -> Verdict {
-    let awaits = "a checkpoint".to_owned();
-    Verdict::hold_until(Reason::PausingPoolers { awaits }, until)
 }
 
 #[cfg(test)]

@@ -215,6 +215,12 @@ impl Reason {
                 hint = "start pgherd again before ending maintenance mode"
             ),
             Self::Restarting => err!("restart initiated"),
+            Self::Checkpointing { progress: None } => {
+                err!("running a checkpoint before the shutdown; PostgreSQL still accepts writes")
+            }
+            Self::Checkpointing {
+                progress: Some(progress),
+            } => err!("PostgreSQL still accepts writes: {progress}"),
             Self::PausingPoolers { awaits } => {
                 err!("pausing PgBouncer before PostgreSQL stops: waiting for {awaits}")
             }

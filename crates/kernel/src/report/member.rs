@@ -5,7 +5,7 @@ use crate::report::{history, progress, troubles};
 use crate::state::operator_requests::PendingRequest;
 use crate::sync::duty;
 use crate::verdict::Verdict;
-use crate::{Action, LeaderLock, View, early};
+use crate::{Action, LeaderLock, View, checkpoint, early};
 use alloc::borrow::ToOwned;
 use alloc::vec::Vec;
 use pgherd_types::{
@@ -106,6 +106,7 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         consumer_slots: crate::slots::consumer::present(view),
         etcd_ms: view.network.shown_dcs_ms,
         progress: progress::of(view),
+        checkpoint: checkpoint::progress(view, now),
         standbys: view.standby_lags.published(),
         bypassed_sources: view.bypassed_sources.names().cloned().collect(),
         runs_operations: true,
@@ -214,25 +215,25 @@ pub(crate) fn checkpoint_pending(view: &View, now: Instant) -> bool {
     }
 }
 
-/// Until when this node may report itself as the leader. A leader that is shutting down stops doing
-/// so even before it releases the lock, so that redirected clients are not sent back. So does an
-/// isolated leader that cannot acknowledge commits, because another member may have taken over.
+/// Until when this node may report itself as the leader. A leader stops doing so as soon as it
+/// disconnects its clients for a shutdown, so that they are not sent back. So does an isolated leader
+/// that cannot acknowledge commits, because another member may have taken over.
 pub fn leads_until(view: &View, now: Instant) -> Option<Instant> {
     let LeaderLock::Held { until } = view.lock(now) else {
         return None;
     };
-    let leaves = view.shutdown.is_some() && !view.server_outlives_agent();
     let awaits_restart = view.service.needs_restart_since().is_some() && !view.settings.pause;
     let stops = phase(view) == ServerPhase::Stopping || awaits_restart;
     let serves = view.serving().is_some();
-    let hands_over = view.leadership.handover().is_some() && !serves;
+    let exits = view.shutdown.is_some() && !view.server_outlives_agent();
+    let leaves = (exits || view.leadership.handover().is_some()) && !serves;
     // A restarted agent has only its recorded lease, which an early failover does not wait for.
     let may_be_replaced = view.may_be_succeeded_early()
         && view.cluster.get().is_none()
         && view.postgres.get().is_some()
         && !serves;
     let until = early::isolated_at(view).map_or(until, |isolated_at| until.min(isolated_at));
-    (!leaves && !stops && !hands_over && !may_be_replaced).then_some(until)
+    (!leaves && !stops && !may_be_replaced).then_some(until)
 }
 
 /// A bootstrap leaves PostgreSQL stopped, because a primary starts only under the leader lock.
@@ -358,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_is_shutting_down_does_not_report_leadership() {
+    fn a_leader_that_has_disconnected_its_clients_does_not_report_leadership() {
         let leads = |case: Case| {
             let (view, now) = case.build();
             leads_until(&view, now.mono).is_some()
@@ -369,7 +370,11 @@ mod tests {
             leads(primary()) && leads(primary().stopped()),
             "PostgreSQL will be restarted"
         );
-        assert!(!leads(shutting_down(primary())) && !leads(shutting_down(primary().stopped())));
+        assert!(
+            leads(shutting_down(primary())),
+            "clients are still connected"
+        );
+        assert!(!leads(shutting_down(primary().stopped())));
         assert!(
             leads(shutting_down(primary()).with_view(|v| v.settings.pause = true)),
             "PostgreSQL keeps running"

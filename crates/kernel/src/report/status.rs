@@ -4,7 +4,7 @@
 use crate::election::race;
 use crate::report::{member, progress, slow_network, troubles};
 use crate::state::view::View;
-use crate::{Reason, early, slots};
+use crate::{Reason, checkpoint, early, slots};
 use alloc::borrow::ToOwned;
 use pgherd_types::node_status::ReasonText;
 use pgherd_types::{EarlyReport, Error, MemberName, NodeStatus, Now, Operation};
@@ -56,6 +56,7 @@ pub fn of(view: &View, reason: &Reason, now: Now) -> NodeStatus {
         early: early_report(view),
         resignation: early::resignation(view, now.mono),
         progress: progress::of(view),
+        checkpoint: checkpoint::progress(view, now.mono),
         leader_loss: (view.leader_change.loss.clone())
             .filter(|_| view.leader_change.failsafe_leader.is_none()),
         failsafe_leader: view.leader_change.failsafe_leader.clone(),

@@ -53,8 +53,8 @@ pub enum ViewUpdate {
     /// Whether a leader with a stalled disk lets its lease expire, so that another member can take
     /// over.
     LetsLeaseExpire(bool),
-    /// Run a checkpoint before the connection poolers are paused.
-    RequestsCheckpoint,
+    /// Run checkpoints before a planned shutdown.
+    AwaitsCheckpoint,
     /// Pause the connection poolers before PostgreSQL is stopped.
     PausesPoolers,
     /// This member's step of a rolling restart begins.

@@ -1,6 +1,7 @@
 //! Everything one node knows. It changes only in [`crate::transitions`].
 
 use super::bypassed_sources::BypassedSources;
+use super::checkpoints::Checkpoints;
 use super::cluster_history::ClusterHistory;
 use super::cluster_operation::OperationMemory;
 use super::contacts::Contacts;
@@ -192,8 +193,11 @@ pub struct View {
     pub settings: Settings,
     /// When the agent started.
     pub began: Instant,
-    /// When the agent was requested to shut down.
+    /// When the shutdown of the agent began.
     pub shutdown: Option<Instant>,
+    /// When that shutdown was requested. On a primary, checkpoints precede it.
+    pub shutdown_requested_at: Option<Instant>,
+    pub checkpoints: Checkpoints,
     /// Breaks ties. The driver draws it for every operation, because the kernel has no source of
     /// randomness.
     pub random: u64,

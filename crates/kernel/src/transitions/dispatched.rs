@@ -4,14 +4,13 @@
 use crate::early::{self, EarlyStep};
 use crate::election::ballot;
 use crate::operator::validation;
-use crate::poolers::{self, Checkpoint};
 use crate::state::leadership::Handover;
 use crate::state::requests::TrackedRequest;
 use crate::state::unreplicated::UnreplicatedCommits;
 use crate::state::update::ViewUpdate;
 use crate::state::view::{RunningOperation, View};
 use crate::sync::duty;
-use crate::{Action, Decision, LeaderLock};
+use crate::{Action, Decision, LeaderLock, checkpoint, poolers};
 use pgherd_types::early::{PollMembers, RequestFencingVotes};
 use pgherd_types::{DcsWrite, Instant, Now, Operation};
 
@@ -74,12 +73,6 @@ impl View {
             }
         );
         match &decision.update {
-            Some(ViewUpdate::RequestsCheckpoint) => {
-                self.poolers.checkpoint = Some(Checkpoint {
-                    requested_at: now,
-                    ended_at: None,
-                });
-            }
             Some(ViewUpdate::PausesPoolers) => {
                 let change = poolers::needed(self, now);
                 self.poolers.last_number = change.number;
@@ -156,7 +149,7 @@ impl View {
             ViewUpdate::StrandsCommits => self.unreplicated = UnreplicatedCommits::Stranded,
             ViewUpdate::WalLost => self.lineage.primary_checked(false),
             ViewUpdate::SuspectsDivergence(_)
-            | ViewUpdate::RequestsCheckpoint
+            | ViewUpdate::AwaitsCheckpoint
             | ViewUpdate::PausesPoolers => {}
         }
     }
@@ -205,6 +198,10 @@ impl View {
         if upkeep.observe {
             self.requests.observe = Some(now);
             self.early.observed(now);
+        }
+        self.checkpoints.is_awaited = checkpoint::is_awaited(self, decision.update.as_ref(), now);
+        if upkeep.checkpoint {
+            self.checkpoints.requested(now);
         }
         if upkeep.reconnect {
             self.upstream.reconnect_requested();

@@ -1,12 +1,12 @@
 //! Routes each observation to the part of the view that it changes.
 
 use super::leader_change::LeaderHealth;
-use crate::Observation;
-use crate::early::EarlyFact;
+use crate::early::{self, EarlyFact};
 use crate::report::slow_network;
 use crate::slots::LeaderPositions;
 use crate::state::view::View;
 use crate::sync::verification;
+use crate::{Observation, checkpoint};
 use alloc::vec::Vec;
 use pgherd_types::{Instant, Now, PeerReport, PeerResponse, Reach, SyncApply};
 
@@ -27,6 +27,7 @@ impl View {
         if self.unmanaged.is_some() {
             self.join_cluster();
         }
+        self.begin_requested_shutdown(now.mono);
     }
 
     fn take(&mut self, fact: Observation, now: Instant) {
@@ -119,11 +120,7 @@ impl View {
             Observation::PoolerSettings(settings) => self.poolers.settings = settings,
             Observation::PoolersPaused(response) => self.poolers.response = Some(response),
             Observation::PoolerProblems(problems) => self.poolers.problems = problems,
-            Observation::Checkpointed => {
-                if let Some(checkpoint) = &mut self.poolers.checkpoint {
-                    checkpoint.ended_at = Some(now);
-                }
-            }
+            Observation::Checkpoint(report) => self.checkpoints.reported(report, now),
             Observation::Early(EarlyFact::TookOver {
                 grant,
                 write,
@@ -151,7 +148,20 @@ impl View {
             Observation::BackupReported(report) => self.me.backup = Some(report),
             Observation::UpgradeRecorded(record) => self.me.upgrade = record,
             Observation::TaskEnded(end) => self.cluster_operation.task_ended(end, now),
-            Observation::ShutdownRequested => self.shutdown = self.shutdown.or(Some(now)),
+            Observation::ShutdownRequested => match self.shutdown_requested_at {
+                Some(_) => self.shutdown = self.shutdown.or(Some(now)),
+                None => self.shutdown_requested_at = Some(now),
+            },
+        }
+    }
+
+    /// An isolated primary does not wait for its checkpoints, because it must stop serving soon. That
+    /// also happens when the whole cluster is stopped.
+    fn begin_requested_shutdown(&mut self, now: Instant) {
+        if self.shutdown_requested_at.is_some()
+            && (!checkpoint::postpones_shutdown(self, now) || early::isolated_at(self).is_some())
+        {
+            self.shutdown.get_or_insert(now);
         }
     }
 

@@ -204,6 +204,7 @@ impl View {
     /// control file shows a clean shutdown, it was stopped manually instead. The exit may be
     /// observed in stages: first no response, then no process.
     fn server_exited(&mut self, state: &PostgresState) {
+        self.checkpoints.server_stopped();
         let served = self.server.exited();
         let has_promoted = served == Some(ServedAs::Primary)
             && matches!(&self.operation, Some(running) if matches!(running.operation, Operation::Promote { .. }));

@@ -37,7 +37,7 @@ fn after(now: Now, ms: u64) -> Now {
     now.after(Duration::from_millis(ms))
 }
 
-/// Runs one decision cycle. A requested checkpoint completes immediately.
+/// Runs one decision cycle.
 fn turn(view: &mut View, now: Now) -> Decision {
     let decision = decide(view, now);
     view.dispatched(&decision, now);
@@ -48,10 +48,6 @@ fn turn(view: &mut View, now: Now) -> Decision {
                 cluster.members.get_mut(&"a".into()).unwrap().doc = doc.as_ref().clone();
             });
         }
-    }
-    if decision.upkeep.checkpoint {
-        view.apply(Observation::Checkpointed, now);
-        return turn(view, now);
     }
     decision
 }
@@ -115,30 +111,14 @@ fn postgresql_stops_once_the_poolers_of_every_member_are_paused() {
 
 #[test]
 fn clients_are_not_paused_during_the_checkpoint() {
-    let pauses = |view: &View| view.poolers.change.is_some();
-    let begun = || {
-        let (mut view, now) = switchover_requested(one_pooler());
-        let first = decide(&view, now);
-        view.dispatched(&first, now);
-        assert!(first.upkeep.checkpoint && !pauses(&view));
-        (view, now)
-    };
-    let (mut view, now) = begun();
-    let again = decide(&view, after(now, 900));
-    view.dispatched(&again, after(now, 900));
-    assert!(!again.upkeep.checkpoint && !pauses(&view), "{again:?}");
-    view.apply(Observation::Checkpointed, after(now, 950));
-    turn(&mut view, after(now, 950));
-    assert!(pauses(&view));
-
-    let (mut view, now) = begun();
-    let checkpoint = view.poolers.checkpoint.as_mut().unwrap();
-    checkpoint.requested_at = now.mono.minus(poolers::CHECKPOINT_TIMEOUT);
-    turn(&mut view, now);
-    assert!(
-        pauses(&view),
-        "a checkpoint that times out does not block the pause"
-    );
+    let (mut view, now) = switchover_requested(one_pooler());
+    view.checkpoints = Default::default();
+    assert!(turn(&mut view, now).upkeep.checkpoint);
+    assert_decision(&turn(&mut view, after(now, 400)), "Hold", "Checkpointing");
+    assert!(view.poolers.change.is_none());
+    let completed = Observation::Checkpoint(crate::CheckpointReport::Completed);
+    view.apply(completed, after(now, 450));
+    assert_decision(&turn(&mut view, after(now, 450)), "Hold", "PausingPoolers");
 }
 
 #[test]
