@@ -102,7 +102,7 @@ pub struct Postgresql {
     /// The Kerberos service name of the servers.
     pub krbsrvname: Option<String>,
     /// A start or stop that takes longer is reported.
-    pub pg_ctl_timeout: Duration,
+    pub pg_ctl_timeout: Option<Duration>,
     /// Callbacks and other scripts.
     pub scripts: LocalScripts,
 }
@@ -180,9 +180,7 @@ pub fn read(section: Section) -> Result<Postgresql, SettingsError> {
         use_unix_socket: section.flag("use_unix_socket")?.unwrap_or(false),
         use_unix_socket_repl: section.flag("use_unix_socket_repl")?.unwrap_or(false),
         krbsrvname: section.text("krbsrvname")?,
-        pg_ctl_timeout: section
-            .seconds("pg_ctl_timeout")?
-            .unwrap_or(Duration::from_secs(60)),
+        pg_ctl_timeout: section.seconds("pg_ctl_timeout")?,
         scripts: scripts(&section)?,
     };
     if section.raw("use_slots").is_some() {

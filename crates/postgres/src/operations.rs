@@ -23,6 +23,7 @@ pub mod restored;
 pub mod rewind;
 pub mod roles;
 pub mod shell;
+mod shutdown_timer;
 pub(crate) mod single_user;
 pub(crate) mod source_files;
 pub mod start;

@@ -7,11 +7,12 @@
 
 use crate::kill::signal_children;
 use crate::{Postmaster, title};
-use pgherd_process::{PidFd, descendants, parent, proc_files, sleep_number};
+use pgherd_process::{PidFd, Stat, descendants, parent, proc_files, sleep_number};
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
 
-/// The postmaster flushes `postmaster.pid` before it signals its children.
+/// The postmaster flushes `postmaster.pid` before it signals its children. While it waits for the
+/// disk, only the caller's limit applies.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(10);
 const SUSPENSION_TIMEOUT: Duration = Duration::from_secs(1);
 const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -19,7 +20,7 @@ const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Sends SIGINT to the postmaster, and resumes its children once it has signaled them. Returns
 /// false if it has not done so by the timeout or until `gives_up`. The children then stay
 /// suspended, and the caller must kill them.
-pub fn request(postmaster: &Postmaster, gives_up: impl Fn() -> bool) -> bool {
+pub fn request(postmaster: &Postmaster, mut gives_up: impl FnMut() -> bool) -> bool {
     let Some(process) = PidFd::of(postmaster.pid, postmaster.start_ticks) else {
         return true;
     };
@@ -27,10 +28,12 @@ pub fn request(postmaster: &Postmaster, gives_up: impl Fn() -> bool) -> bool {
     signal_children(postmaster.pid, &children, Signal::STOP);
     await_suspension(&children);
     let _ = process.signal(Signal::INT);
-    let started_at = Instant::now();
+    let mut since = Instant::now();
     while !has_signaled(postmaster, &children) {
-        if process.wait(SIGNAL_POLL_INTERVAL) || gives_up() || started_at.elapsed() > SIGNAL_TIMEOUT
-        {
+        if Stat::read(postmaster.pid).is_some_and(|stat| stat.waits_for_disk) {
+            since = Instant::now();
+        }
+        if process.wait(SIGNAL_POLL_INTERVAL) || gives_up() || since.elapsed() > SIGNAL_TIMEOUT {
             return false;
         }
     }

@@ -158,7 +158,8 @@ pub fn postgres(settings: &NodeSettings) -> PostgresOptions {
         use_unix_socket: from.use_unix_socket,
         use_unix_socket_repl: from.use_unix_socket_repl,
         krbsrvname: from.krbsrvname.clone(),
-        ctl_timeout: from.pg_ctl_timeout,
+        ctl_timeout: (from.pg_ctl_timeout).unwrap_or(pgherd_postgres::DEFAULT_CTL_TIMEOUT),
+        stop_timeout: from.pg_ctl_timeout,
         scripts: from.scripts.clone(),
         // Without `virtual_ip`, a callback may move an address instead.
         set_script_capabilities: match settings.virtual_ips.is_empty() {

@@ -1,8 +1,7 @@
-//! Sets `wal_sender_shutdown_timeout`. During a shutdown PostgreSQL 19 and later disconnect
-//! standbys that have not received all WAL within this time. One slow standby therefore does not
-//! prevent a former primary from following the new one. The timeout starts before the shutdown
+//! Checks `wal_sender_shutdown_timeout`. During a shutdown PostgreSQL 19 and later disconnect
+//! standbys that have not received all WAL within this time. The timeout starts before the shutdown
 //! checkpoint. If it is too short, no standby receives that checkpoint, and none can take over
-//! cleanly.
+//! cleanly. pgherd does not enable it, because it disconnects stalled standbys itself.
 
 use crate::conditions::SETTING_REJECTED;
 use crate::server::Postgres;
@@ -33,7 +32,7 @@ fn with_time_for_checkpoint(
 ) -> (String, Option<Error>) {
     let shortest = format!("{}s", for_checkpoint.as_secs().saturating_mul(2));
     let Some(configured) = configured else {
-        return (shortest, None);
+        return ("-1".to_owned(), None);
     };
     let configured_ms = units::parse(configured, "ms").unwrap_or(-1.0);
     let is_too_short =
@@ -58,7 +57,7 @@ mod tests {
             let (value, warning) = with_time_for_checkpoint(configured, Duration::from_secs(60));
             (value, warning.is_some())
         };
-        assert_eq!(of(None), ("120s".to_owned(), false));
+        assert_eq!(of(None), ("-1".to_owned(), false));
         assert_eq!(of(Some("0")), ("120s".to_owned(), true));
         assert_eq!(of(Some("5s")), ("120s".to_owned(), true));
         assert_eq!(of(Some("-1")), ("-1".to_owned(), false), "no time limit");

@@ -2,6 +2,7 @@
 
 use crate::config_files::waited_slots;
 use crate::operations::checkpoint::checkpoint;
+use crate::operations::shutdown_timer::{self, ShutdownTimer};
 use crate::operations::waiting_workers::WaitingWorkers;
 use crate::operations::wal_receivers::WalReceivers;
 use crate::operations::{crash_restart, unarchived_wal};
@@ -12,15 +13,14 @@ use crate::server::control_data::has_signal_file;
 use crate::server::{Postgres, scripts};
 use pgherd_postmaster::{PidFileStatus, fast_shutdown, find_postmaster};
 use pgherd_process::PidFd;
+use pgherd_types::err;
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
 
 /// After this time an immediate shutdown escalates to SIGKILL.
 const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time allowed for archiving after the shutdown checkpoint, unless the stop is escalated. A file
-/// that is not archived now is missing from the archive until this server is a primary again.
-const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(1800);
-/// The same if the agent archives the remaining files itself.
+/// If the agent can archive the remaining files itself, it takes over after this time, once the
+/// standbys have all WAL.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(30);
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -48,10 +48,9 @@ pub fn stop_immediately(server: &Postgres, control: &OperationControl) -> Outcom
 /// server to exit. A standby first runs a restartpoint, while it still serves its readers. For a
 /// primary, the kernel schedules the checkpoints.
 ///
-/// It escalates to an immediate shutdown if the shutdown checkpoint takes longer than configured,
-/// if the server is restarting after a crash, or on `hurry` or `cancel`, because a shutdown cannot
-/// be undone. Stalled WAL receivers are disconnected. The caller is notified when only archiving
-/// remains.
+/// It escalates to an immediate shutdown if the shutdown stalls ([`ShutdownTimer`]), if the server
+/// is restarting after a crash, or on `hurry` or `cancel`, because a shutdown cannot be undone.
+/// Stalled WAL receivers are disconnected. The caller is notified when only archiving remains.
 pub async fn stop_fast(server: &Postgres, control: &OperationControl) -> Outcome<()> {
     let Some(postmaster) = find_postmaster(&server.options.data_dir) else {
         return server.kill_all();
@@ -61,9 +60,8 @@ pub async fn stop_fast(server: &Postgres, control: &OperationControl) -> Outcome
         () = hurried(control) => {}
     }
     scripts::before_stop(&server.current(), &server.scripts().before_stop, control);
-    let timeout = server.stop_timeout();
     let mut receivers = tokio::select! {
-        receivers = WalReceivers::of(server, timeout) => Some(receivers),
+        receivers = WalReceivers::of(server, shutdown_timer::stall_limit(server)) => Some(receivers),
         () = hurried(control) => None,
     };
     // This check comes last, because the preceding checkpoint crashes a server whose disk is full.
@@ -78,13 +76,15 @@ pub async fn stop_fast(server: &Postgres, control: &OperationControl) -> Outcome
         );
         return stop_immediately(server, control);
     }
-    let started_at = Instant::now();
+    let mut timer = ShutdownTimer::start(server, postmaster);
     let process = PidFd::open(postmaster.pid).ok();
     let mut watch = ShutdownWatch::new(server);
     let commits_may_wait = server.commits_may_wait();
     if !commits_may_wait || postmaster.status != PidFileStatus::Ready {
         server.killer().signal_postmaster(Signal::INT);
-    } else if !fast_shutdown::request(&postmaster, || control.hurries() > 0) {
+    } else if !fast_shutdown::request(&postmaster, || {
+        control.hurries() > 0 || timer.before_checkpoint().is_some()
+    }) {
         log::warn!("PostgreSQL did not begin its fast shutdown; killing its processes");
         return server.kill_all();
     }
@@ -101,7 +101,7 @@ pub async fn stop_fast(server: &Postgres, control: &OperationControl) -> Outcome
     };
     while !ends_within_step() {
         if let Some(receivers) = &mut receivers {
-            receivers.terminate_stalled(archives_since.is_some());
+            receivers.terminate_stalled(watch.is_writing_checkpoint(), archives_since.is_some());
         }
         if commits_may_wait && rejects_sessions && archives_since.is_none() {
             workers.release_if_safe();
@@ -121,19 +121,25 @@ pub async fn stop_fast(server: &Postgres, control: &OperationControl) -> Outcome
             archives_since = Some(Instant::now());
             control.notify_progress();
         }
-        let is_overdue = match archives_since {
-            None => started_at.elapsed() >= timeout,
-            Some(since) => {
-                since.elapsed() >= ARCHIVE_TIMEOUT
-                    || (since.elapsed() >= BACKLOG_TIMEOUT
-                        && !unarchived_wal::waiting(server).is_empty())
-            }
+        let leaves_backlog = |since: Instant| {
+            since.elapsed() >= BACKLOG_TIMEOUT
+                && receivers.as_ref().is_none_or(WalReceivers::have_finished)
+                && !unarchived_wal::waiting(server).is_empty()
         };
-        if control.hurries() > 0 || control.check_cancelled().is_err() || is_overdue {
+        let cause = match archives_since {
+            _ if control.hurries() > 0 || control.check_cancelled().is_err() => {
+                Some(err!("it was interrupted"))
+            }
+            None => timer.before_checkpoint(),
+            Some(since) if leaves_backlog(since) => {
+                Some(err!("pgherd will archive the remaining WAL files"))
+            }
+            Some(_) => timer.after_checkpoint(),
+        };
+        if let Some(cause) = cause {
             log::warn!(
-                "fast shutdown of PostgreSQL did not complete within {} s; switching to an \
-                 immediate shutdown",
-                started_at.elapsed().as_secs()
+                "abandoning the fast shutdown of PostgreSQL: {cause}; switching to an immediate \
+                 shutdown"
             );
             return stop_immediately(server, control);
         }
@@ -165,15 +171,6 @@ impl Postgres {
             && !names
                 .unwrap_or_else(|| self.users_standby_names(false))
                 .is_empty()
-    }
-
-    /// How long PostgreSQL may take to write its shutdown checkpoint.
-    fn stop_timeout(&self) -> Duration {
-        let is_primary = || !has_signal_file(&self.options.data_dir);
-        match self.config().primary_stop_timeout {
-            Some(timeout) if is_primary() => timeout,
-            _ => self.current().ctl_timeout,
-        }
     }
 }
 

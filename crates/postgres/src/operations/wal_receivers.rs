@@ -4,18 +4,21 @@
 //! progress is terminated after 3 s for a logical consumer or `pg_receivewal`, which resume from
 //! their slots, and after half of `pg_ctl_timeout` for a standby. The shorter time applies to a
 //! standby too once another one has all WAL, because a new primary may be waiting for this server.
+//! There is nothing to send while the shutdown checkpoint is written, so that time does not count.
 
 use crate::server::Postgres;
 use crate::sql::queries;
 use crate::sql::queries::WalConnection;
+use pgherd_clock::boottime;
 use pgherd_log_once::LogOnce;
 use pgherd_postmaster::{is_process, server_processes, title};
 use pgherd_process::PidFd;
 use pgherd_sql_client::error::SqlError;
+use pgherd_types::{Instant, ProgressTimer};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// A receiver that is not a standby may make no progress for this long.
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -38,16 +41,15 @@ struct Receiver {
     is_standby: bool,
     timeout: Duration,
     /// The title of the walsender, which has the position that was sent last.
-    title: Option<String>,
-    moved_at: Instant,
+    sent: ProgressTimer<Option<String>>,
     stall: LogOnce,
 }
 
 impl WalReceivers {
-    /// Call this while the server still accepts queries. `timeout` is the limit for the whole
-    /// shutdown.
+    /// Call this while the server still accepts queries. `timeout` is how long the whole shutdown
+    /// may make no progress.
     pub async fn of(server: &Postgres, timeout: Duration) -> Self {
-        let now = Instant::now();
+        let now = boottime();
         let walsenders = walsenders(&server.options.data_dir);
         let connections = if walsenders.is_empty() {
             BTreeMap::new()
@@ -71,8 +73,7 @@ impl WalReceivers {
                 name,
                 is_standby,
                 timeout,
-                title: Some(title),
-                moved_at: now,
+                sent: ProgressTimer::start(Some(title), now),
                 stall: LogOnce::default(),
             }
         };
@@ -83,21 +84,29 @@ impl WalReceivers {
         }
     }
 
+    pub fn have_finished(&self) -> bool {
+        self.receivers.is_empty()
+    }
+
     /// Terminates the connections of stalled receivers. Call this repeatedly during the shutdown.
-    pub fn terminate_stalled(&mut self, has_checkpoint: bool) {
-        if self.receivers.is_empty() || self.observed_at.elapsed() < RECEIVER_CHECK_INTERVAL {
+    pub fn terminate_stalled(&mut self, is_writing_checkpoint: bool, has_checkpoint: bool) {
+        let now = boottime();
+        if self.receivers.is_empty() || now < self.observed_at + RECEIVER_CHECK_INTERVAL {
             return;
         }
-        self.observed_at = Instant::now();
+        self.observed_at = now;
         for ended in self.receivers.extract_if(.., |it| it.process.ended()) {
             self.standby_has_finished |=
-                ended.is_standby && ended.moved_at.elapsed() < ended.timeout;
+                ended.is_standby && !ended.sent.is_stalled(ended.timeout, now);
         }
         for receiver in &mut self.receivers {
             if has_checkpoint && self.standby_has_finished {
                 receiver.timeout = receiver.timeout.min(OTHERS_TIMEOUT);
             }
-            receiver.terminate_if_stalled();
+            match is_writing_checkpoint {
+                true => receiver.sent = ProgressTimer::start(title(receiver.pid), now),
+                false => receiver.terminate_if_stalled(now),
+            }
         }
     }
 }
@@ -141,12 +150,9 @@ async fn query_connections(server: &Postgres) -> Result<Vec<WalConnection>, SqlE
 }
 
 impl Receiver {
-    fn terminate_if_stalled(&mut self) {
-        let title = title(self.pid);
-        if title != self.title {
-            (self.title, self.moved_at) = (title, Instant::now());
-        }
-        if self.moved_at.elapsed() < self.timeout {
+    fn terminate_if_stalled(&mut self, now: Instant) {
+        self.sent.observe(title(self.pid), now);
+        if !self.sent.is_stalled(self.timeout, now) {
             return;
         }
         if self.stall.is_first() {
@@ -154,7 +160,7 @@ impl Receiver {
                 "{} is delaying the shutdown of PostgreSQL: it has confirmed no WAL for {} s; \
                  terminating its connection",
                 self.name,
-                self.moved_at.elapsed().as_secs()
+                now.since(self.sent.advanced_at()).as_secs()
             );
         }
         let _ = self.process.signal(Signal::TERM);

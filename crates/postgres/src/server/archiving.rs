@@ -94,6 +94,7 @@ pub(crate) struct ShutdownWatch<'a> {
     changed: Option<SystemTime>,
     read: Option<SystemTime>,
     check_at: Instant,
+    is_writing_checkpoint: bool,
 }
 
 impl<'a> ShutdownWatch<'a> {
@@ -107,7 +108,13 @@ impl<'a> ShutdownWatch<'a> {
             changed,
             read: changed,
             check_at: Instant::now() + CONTROL_FILE_READ_INTERVAL,
+            is_writing_checkpoint: false,
         }
+    }
+
+    /// Whether `reached` has last found a primary writing its shutdown checkpoint.
+    pub fn is_writing_checkpoint(&self) -> bool {
+        self.is_writing_checkpoint
     }
 
     /// Is archiving all that remains? A positive result is remembered, so that the next observation
@@ -125,6 +132,7 @@ impl<'a> ShutdownWatch<'a> {
         let control = self.server.known_control.read(options);
         let state = control.and_then(|file| file.state());
         let shut_down = state == Ok(ControlState::ShutDown);
+        self.is_writing_checkpoint = state == Ok(ControlState::ShuttingDown);
         self.read = changed;
         self.check_at = now
             + if shut_down {

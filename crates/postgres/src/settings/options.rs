@@ -15,6 +15,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+/// The default of `pg_ctl_timeout`.
+pub const DEFAULT_CTL_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// The local configuration of one server.
 #[derive(Clone, Debug)]
 pub struct PostgresOptions {
@@ -115,9 +118,11 @@ pub struct PostgresOptions {
     pub use_unix_socket_repl: bool,
     /// Kerberos service name of the servers.
     pub krbsrvname: Option<String>,
-    /// How long a standby may take to accept connections, and how long a fast shutdown may take
-    /// before it becomes an immediate one.
+    /// How long a standby may take to accept connections, and how long a fast shutdown may make no
+    /// progress before it becomes an immediate one.
     pub ctl_timeout: Duration,
+    /// How long a fast shutdown may take even if it makes progress. Only the user sets this limit.
+    pub stop_timeout: Option<Duration>,
     /// The user's scripts that the local configuration names.
     pub scripts: LocalScripts,
     /// User and group id for PostgreSQL's binaries when the caller is root (tests); otherwise
@@ -180,7 +185,8 @@ impl PostgresOptions {
             use_unix_socket: false,
             use_unix_socket_repl: false,
             krbsrvname: None,
-            ctl_timeout: Duration::from_secs(60),
+            ctl_timeout: DEFAULT_CTL_TIMEOUT,
+            stop_timeout: None,
             scripts: LocalScripts::default(),
             run_as: None,
             segment_check_binary: None,

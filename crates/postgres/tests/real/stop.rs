@@ -1,11 +1,14 @@
 //! Shutdown of real servers.
 
 use crate::servers::{PATIENCE, free, primary_with, running, standby};
-use pgherd_postgres::{only_archives, stop_fast, stop_immediately};
+use pgherd_postgres::{PostgresOptions, only_archives, stop_fast, stop_immediately};
 use pgherd_postmaster::{Alive, PidFileStatus, alive, find_postmaster};
 use pgherd_testkit::eventually::eventually;
-use pgherd_testkit::postgres::{PASSWORD, TestDir, options, replace_program, server_programs};
+use pgherd_testkit::postgres::{
+    PASSWORD, TestDir, TestPostgres, options, replace_program, server_programs,
+};
 use pgherd_testkit::process::await_stopped;
+use pgherd_types::ControlData;
 use pgherd_types::postgres::ControlState;
 use rustix::fs::{CWD, Mode, OFlags, mkfifoat};
 use rustix::process::{Pid, Signal, kill_process};
@@ -13,6 +16,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 
 /// A PostgreSQL client tool that receives WAL; killed on drop.
 struct Receiver(Child);
@@ -213,4 +217,73 @@ async fn the_commit_level_is_read_after_an_immediate_shutdown_without_starting_p
     }
     fs::remove_file(data_dir.join("postgresql.conf")).unwrap();
     assert!(is_local().await, "an unknown level counts as local");
+}
+
+/// A primary with this many dirty buffers, and its checkpointer.
+async fn with_dirty_buffers(options: PostgresOptions, megabytes: u32) -> (TestPostgres, Pid) {
+    let primary = primary_with(options).await;
+    let rows = megabytes * 1000;
+    let fill = format!(
+        "CREATE TABLE t (filler text); ALTER TABLE t ALTER filler SET STORAGE PLAIN;
+         INSERT INTO t SELECT repeat('x', 1000) FROM generate_series(1, {rows})"
+    );
+    primary.sql(&fill).await.unwrap();
+    let query = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
+    let pid = primary.sql(query).await.unwrap()[0].parse().unwrap();
+    (primary, Pid::from_raw(pid).unwrap())
+}
+
+/// Lets the process run for a millisecond at a time, until it has exited.
+fn slow_down(process: Pid) -> std::thread::JoinHandle<()> {
+    std::thread::spawn(move || {
+        while kill_process(process, Signal::STOP).is_ok() {
+            std::thread::sleep(Duration::from_millis(200));
+            let _ = kill_process(process, Signal::CONT);
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    })
+}
+
+async fn control_data(server: &TestPostgres) -> ControlData {
+    let state = server.observer.observe().await.state;
+    state.control().cloned().unwrap()
+}
+
+#[tokio::test]
+async fn a_shutdown_checkpoint_that_advances_outlasts_the_timeout_and_reaches_the_standby() {
+    let dir = TestDir::new();
+    let mut of = options("a1", dir.path());
+    of.ctl_timeout = Duration::from_secs(4);
+    let (a, checkpointer) = with_dirty_buffers(of, 1).await;
+    let b = standby(&dir, "b1", &a).await;
+    let fill = "INSERT INTO t SELECT repeat('x', 1000) FROM generate_series(1, 60000)";
+    a.sql(fill).await.unwrap();
+
+    let (started_at, throttle) = (Instant::now(), slow_down(checkpointer));
+    stop_fast(&a.server, &free()).await.unwrap();
+    throttle.join().unwrap();
+    let control = control_data(&a).await;
+    assert_eq!(control.state, ControlState::ShutDown);
+    assert!(running(&b).await.received > control.checkpoint_lsn);
+    assert!(
+        started_at.elapsed() > a.server.options().ctl_timeout,
+        "the checkpoint was too short for this test"
+    );
+}
+
+#[tokio::test]
+async fn a_shutdown_is_abandoned_if_it_stalls_or_exceeds_the_users_limit() {
+    for user_limit in [None, Some(Duration::from_secs(1))] {
+        let dir = TestDir::new();
+        let mut of = options("a1", dir.path());
+        (of.ctl_timeout, of.stop_timeout) = (Duration::from_secs(2), user_limit);
+        let (a, checkpointer) = with_dirty_buffers(of, 60).await;
+        let throttle = user_limit.map(|_| slow_down(checkpointer));
+        if throttle.is_none() {
+            kill_process(checkpointer, Signal::STOP).unwrap();
+        }
+        stop_fast(&a.server, &free()).await.unwrap();
+        throttle.into_iter().for_each(|it| it.join().unwrap());
+        assert_ne!(control_data(&a).await.state, ControlState::ShutDown);
+    }
 }
