@@ -1,4 +1,4 @@
-//! `flush`: cancels a scheduled restart or switchover.
+//! `flush`: cancels a restart or switchover that is scheduled, or whose checkpoint is running.
 
 use super::console::{Outcome, Stop, Verdict};
 use super::selection::{RoleFilter, confirm, select};
@@ -6,7 +6,7 @@ use super::session::{Session, deadline, leader_first};
 use awc::http::Method;
 use clap::{Args, ValueEnum};
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request};
-use pgherd_types::{Cluster, DcsError, DcsWrite, Member, bail, err};
+use pgherd_types::{Cluster, DcsError, DcsWrite, FailoverKey, Member, bail, err};
 
 #[derive(Args)]
 #[command(override_usage = "pgherd flush [OPTIONS] <CLUSTER> [MEMBER]... <restart|switchover>")]
@@ -102,18 +102,14 @@ pub async fn flush_restart(session: &Session<'_>, member: &Member) -> Outcome {
 }
 
 async fn switchover(session: &Session<'_>, scope: &str, cluster: &Cluster) -> Outcome {
-    let Some(scheduled) = cluster
-        .failover
-        .as_ref()
-        .filter(|key| key.asks() && key.schedule.is_some())
-    else {
+    let Some(scheduled) = cluster.cancelable_request() else {
         session.console.print("No pending scheduled switchover")?;
         return Ok(Verdict::Done);
     };
     for member in leader_first(cluster) {
         let request = Request::new(Method::DELETE, "/switchover", RESPONSE_TIMEOUT);
         match session.rest.call(member, request).await {
-            Ok(response) if response.status == 200 => return deleted(session),
+            Ok(response) if response.status == 200 => return deleted(session, scheduled),
             // The switchover was deleted or changed, so other members would respond the same way.
             Ok(response) if matches!(response.status, 404 | 409) => {
                 session.console.print(format!(
@@ -148,7 +144,7 @@ async fn switchover(session: &Session<'_>, scope: &str, cluster: &Cluster) -> Ou
         .write(None, write, deadline())
         .await
     {
-        Ok(()) => deleted(session),
+        Ok(()) => deleted(session, scheduled),
         Err(DcsError::Conflict) => {
             bail!("the scheduled switchover was modified concurrently")
         }
@@ -156,9 +152,10 @@ async fn switchover(session: &Session<'_>, scope: &str, cluster: &Cluster) -> Ou
     }
 }
 
-fn deleted(session: &Session) -> Outcome {
-    session
-        .console
-        .print("Success: scheduled switchover deleted")?;
+fn deleted(session: &Session, request: &FailoverKey) -> Outcome {
+    session.console.print(match request.schedule {
+        Some(_) => "Success: scheduled switchover deleted",
+        None => "Success: switchover canceled",
+    })?;
     Ok(Verdict::Done)
 }

@@ -3,6 +3,7 @@
 
 use super::console::{Outcome, Stop, Verdict};
 use super::flush::flush_restart;
+use super::long_request;
 use super::rolling_restart;
 use super::schedule::{self, Moment};
 use super::selection::{RoleFilter, confirm, names, select};
@@ -56,7 +57,7 @@ pub struct RestartArguments {
     force: bool,
 }
 
-/// Time allowed for all steps except the start. The member enforces its own limits on them.
+/// Time allowed without progress for all steps except the start.
 const RESTART_ALLOWANCE: Duration = Duration::from_secs(600);
 
 /// Response prefixes that mean PostgreSQL has not started again.
@@ -109,7 +110,8 @@ pub async fn restart(session: &Session<'_>, arguments: &RestartArguments) -> Out
             verdict = verdict.max(flush_restart(session, member).await?);
         }
         let body = body(arguments, member, at.as_ref(), &version);
-        let result = restart_member(session, member, body, timeout(&cluster, arguments)).await?;
+        let result =
+            restart_member(session, scope, member, body, timeout(&cluster, arguments)).await?;
         verdict = verdict.max(result.verdict);
         if !result.is_running && remaining.len() > 0 {
             let others = names(&remaining.collect::<Vec<_>>());
@@ -212,6 +214,7 @@ fn seconds(text: &str) -> Option<u64> {
 
 async fn restart_member(
     session: &Session<'_>,
+    scope: &str,
     member: &Member,
     body: RestartRequest,
     timeout: Duration,
@@ -222,9 +225,10 @@ async fn restart_member(
         method: Method::POST,
         path: "/restart",
         body: Some(json!(body)),
-        timeout,
+        timeout: long_request::HTTP_TIMEOUT,
     };
-    let response = match session.rest.call_verified(member, request).await {
+    let call = session.rest.call_verified(member, request);
+    let response = match long_request::await_response(session, scope, name, timeout, call).await {
         Ok(response) => response,
         Err(cause) => {
             let is_running = matches!(cause, RequestError::NotSent(_));

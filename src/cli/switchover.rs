@@ -2,6 +2,7 @@
 //! member's REST API, or written to the DCS if no member is reachable.
 
 use super::console::{Outcome, Stop, Verdict};
+use super::long_request;
 use super::schedule::{self, Moment};
 use super::session::{Session, deadline, paused, settings_of, sync_mode};
 use awc::http::Method;
@@ -378,19 +379,15 @@ impl Plan<'_> {
         };
         let wait = settings_of(&self.cluster).leader_change_timeout(self.leader.is_none());
         let path = format!("/{}", self.action);
-        let (body, timeout) = (Some(json!(body)), wait + RESPONSE_GRACE);
-        self.session
-            .rest
-            .call(
-                member,
-                Request {
-                    method: Method::POST,
-                    path: &path,
-                    body,
-                    timeout,
-                },
-            )
-            .await
+        let request = Request {
+            method: Method::POST,
+            path: &path,
+            body: Some(json!(body)),
+            timeout: long_request::HTTP_TIMEOUT,
+        };
+        let (session, limit) = (self.session, wait + RESPONSE_GRACE);
+        let call = session.rest.call(member, request);
+        long_request::await_response(session, &self.scope, &member.name, limit, call).await
     }
 
     /// Prints the response and, on success, the member table.

@@ -12,7 +12,7 @@ mod strict_json;
 use crate::auth::{Caller, Denied, Members, SharedAccess};
 use crate::connection::{Client, SharedTls};
 use crate::headers::SharedHeaders;
-use crate::requests::{Requests, SharedRequests, ask};
+use crate::requests::{SharedRequests, ask, ask_with_progress};
 use crate::response::Response;
 use crate::{PublishedStatus, backup, endpoints, health, origin, plain_http, store};
 use actix_web::http::{Method, StatusCode, header};
@@ -39,7 +39,7 @@ use std::time::Duration;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The requesting primary times out by then.
 const FAILSAFE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time allowed before the start, for stopping PostgreSQL and finishing another operation.
+/// Time allowed before the start, apart from a checkpoint or a shutdown that makes progress.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Clone)]
@@ -205,9 +205,9 @@ async fn allowed(
         Ok(body) => body,
         Err(response) => return response,
     };
-    let (requests, author) = (state.requests.clone(), format!("REST API from {client}"));
+    let (shared, author) = (state.clone(), format!("REST API from {client}"));
     let work = async move {
-        execute(operation, body, author, &status, &requests)
+        execute(operation, body, author, &status, &shared)
             .await
             .unwrap_or_else(|response| response)
     };
@@ -292,9 +292,9 @@ async fn execute(
     body: Body,
     author: String,
     status: &NodeStatus,
-    requests: &SharedRequests,
+    state: &State,
 ) -> Result<Response, Response> {
-    let now = pgherd_clock::now();
+    let (now, requests) = (pgherd_clock::now(), &state.requests);
     let config = async |edit| {
         let request = RequestConfig { edit, author };
         ask(requests, |r| &r.config, request, REQUEST_TIMEOUT)
@@ -351,7 +351,8 @@ async fn execute(
                 .settings
                 .leader_change_timeout(request.leader.is_none())
                 + REQUEST_TIMEOUT;
-            ask(requests, |r: &Requests| &r.failover, request, timeout)
+            let progress = || state.status.load().leader_change_progress();
+            ask_with_progress(requests, |r| &r.failover, request, timeout, progress)
                 .await
                 .map(Response::reply)
         }
@@ -387,16 +388,16 @@ async fn execute(
                 | NodeRequest::CancelRestart
                 | NodeRequest::Reinitialize { .. } => Duration::ZERO,
             };
-            ask_node(request, timeout + RESTART_TIMEOUT, requests)
+            ask_node(request, timeout + RESTART_TIMEOUT, state)
                 .await
                 .map(node_requests::restart_response)
         }
-        Operation::CancelRestart => ask_node(NodeRequest::CancelRestart, REQUEST_TIMEOUT, requests)
+        Operation::CancelRestart => ask_node(NodeRequest::CancelRestart, REQUEST_TIMEOUT, state)
             .await
             .map(node_requests::cancel_response),
         Operation::Reinitialize => {
             let request = node_requests::reinitialize(&body.or_empty()?)?;
-            ask_node(request, REQUEST_TIMEOUT, requests)
+            ask_node(request, REQUEST_TIMEOUT, state)
                 .await
                 .map(node_requests::reinitialize_response)
         }
@@ -425,13 +426,14 @@ async fn execute(
 async fn ask_node(
     request: NodeRequest,
     timeout: Duration,
-    requests: &SharedRequests,
+    state: &State,
 ) -> Result<NodeRequestResult, Response> {
-    let end = ask(
-        requests,
+    let end = ask_with_progress(
+        &state.requests,
         |r| &r.node_request,
         RequestNodeOperation(request),
         timeout,
+        || state.status.load().checkpoint,
     )
     .await?;
     // Patroni's response texts omit the cause, so log it.

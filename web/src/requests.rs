@@ -4,6 +4,7 @@
 use crate::response::Response;
 use actix::{Message, Recipient};
 use actix_web::http::StatusCode;
+use pgherd_clock::timeout_without_progress;
 use pgherd_types::{Error, err};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -40,19 +41,34 @@ where
     M: Message + Send + 'static,
     M::Result: Send,
 {
+    ask_with_progress(requests, recipient_of, message, timeout, || ()).await
+}
+
+/// Like [`ask`], but the timeout begins again whenever `progress` changes.
+pub async fn ask_with_progress<M, P: PartialEq>(
+    requests: &SharedRequests,
+    recipient_of: impl FnOnce(&Requests) -> &Option<Recipient<M>>,
+    message: M,
+    timeout: Duration,
+    progress: impl Fn() -> P,
+) -> Result<M::Result, Response>
+where
+    M: Message + Send + 'static,
+    M::Result: Send,
+{
     let to = recipient_of(started(requests)?)
         .as_ref()
         .ok_or_else(|| unavailable(&err!("this node does not handle such requests")))?;
     // Yield, so that even a fast reply is never ready at the first poll. An asynchronous request is
     // then rejected immediately only if the request itself is invalid.
     tokio::task::yield_now().await;
-    match tokio::time::timeout(timeout, to.send(message)).await {
-        Ok(Ok(response)) => Ok(response),
-        Ok(Err(_)) => Err(unavailable(&err!(
+    match timeout_without_progress(timeout, to.send(message), async || progress()).await {
+        Some(Ok(response)) => Ok(response),
+        Some(Err(_)) => Err(unavailable(&err!(
             "pgherd is shutting down, or the request failed",
             hint = "see this node's log"
         ))),
-        Err(_) => Err(unavailable(&err!(
+        None => Err(unavailable(&err!(
             "no response within {} seconds; the operation may still be in progress",
             timeout.as_secs(),
             hint = "check pgherd list before retrying"

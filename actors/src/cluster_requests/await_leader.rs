@@ -3,6 +3,7 @@
 
 use super::STATUS_POLL_INTERVAL;
 use arc_swap::ArcSwap;
+use pgherd_clock::timeout_without_progress;
 use pgherd_messages::cluster_requests::{Reply, RequestFailover};
 use pgherd_types::{
     Cluster, Error, FailoverKey, Instant, MemberName, NodeStatus, RefusedRequest, Revision, Role,
@@ -172,26 +173,30 @@ impl Awaited {
     }
 }
 
-/// Waits for the result until the timeout.
+/// Waits for the result until the leader change has made no progress for `timeout`.
 pub(super) async fn outcome(
     status: &ArcSwap<NodeStatus>,
     mut awaited: Awaited,
     leader: &impl RefusalSource,
     timeout: Duration,
 ) -> Reply {
-    let deadline = tokio::time::Instant::now() + timeout;
-    loop {
-        if let Some((cluster, read_at)) = &status.load_full().cluster {
-            match awaited.observe(cluster, *read_at) {
-                Seen::NewLeader(leader) => return awaited.succeeded(&leader),
-                Seen::Rejected => return awaited.failed(leader.refused_request().await),
-                Seen::Nothing => {}
+    let result = async {
+        loop {
+            if let Some((cluster, read_at)) = &status.load_full().cluster {
+                match awaited.observe(cluster, *read_at) {
+                    Seen::NewLeader(leader) => return Some(leader),
+                    Seen::Rejected => return None,
+                    Seen::Nothing => {}
+                }
             }
+            tokio::time::sleep(STATUS_POLL_INTERVAL).await;
         }
-        if tokio::time::Instant::now() >= deadline {
-            return awaited.unknown(timeout);
-        }
-        tokio::time::sleep(STATUS_POLL_INTERVAL).await;
+    };
+    let progress = async || status.load().leader_change_progress();
+    match timeout_without_progress(timeout, result, progress).await {
+        Some(Some(leader)) => awaited.succeeded(&leader),
+        Some(None) => awaited.failed(leader.refused_request().await),
+        None => awaited.unknown(timeout),
     }
 }
 

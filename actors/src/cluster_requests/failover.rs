@@ -8,16 +8,22 @@ use crate::peer_prober::{ask, refused_request};
 use futures_util::future::join_all;
 use pgherd_clock::boottime;
 
+use super::STATUS_POLL_INTERVAL;
+use arc_swap::ArcSwap;
 use pgherd_kernel::{
     NoCandidate, Obstacle, Received, Requirements, is_synchronous, required_slots,
 };
 use pgherd_messages::cluster_requests::{Reply, RequestFailover};
+use pgherd_types::NodeStatus;
 use pgherd_types::{
     Cluster, DcsError, DcsWrite, FailoverKey, Member, MemberName, PeerReport, PeerResponse,
     PeerTarget, RefusedRequest, Revision, RevisionGuard, Schedule, Settings, err,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
+
+/// How long the leader may take to publish the end of a canceled checkpoint.
+const CANCELLATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 const PROBE_TIMEOUT_MS: u64 = 2_000;
 
@@ -80,11 +86,10 @@ impl RefusalSource for Access {
     }
 }
 
-/// Cancels a scheduled switchover.
+/// Cancels a switchover that is scheduled, or whose checkpoint is running.
 pub(super) async fn cancel(access: &Access) -> Result<Reply, Reply> {
     let Now { cluster, .. } = access.cluster().await?;
-    let scheduled = cluster.manual().filter(|key| key.schedule.is_some());
-    let Some(key) = scheduled else {
+    let Some(key) = cluster.cancelable_request() else {
         return Err(Reply::new(404, "no switchover is scheduled"));
     };
     match access
@@ -93,7 +98,8 @@ pub(super) async fn cancel(access: &Access) -> Result<Reply, Reply> {
         })
         .await
     {
-        Ok(()) => Ok(Reply::new(200, "scheduled switchover deleted")),
+        Ok(()) if key.schedule.is_some() => Ok(Reply::new(200, "scheduled switchover deleted")),
+        Ok(()) => Ok(confirm_cancellation(&access.status, &cluster).await),
         Err(DcsError::Conflict) => Err(Reply::new(
             409,
             "the scheduled switchover was changed concurrently; nothing was deleted",
@@ -105,6 +111,36 @@ pub(super) async fn cancel(access: &Access) -> Result<Reply, Reply> {
             );
             Err(Reply::new(503, "failed to write failover key into DCS"))
         }
+    }
+}
+
+/// The checkpoint may have ended just before the request was deleted. The leader's next member key
+/// shows whether it still serves.
+async fn confirm_cancellation(status: &ArcSwap<NodeStatus>, before: &Cluster) -> Reply {
+    let name = before.leader.as_ref().map(|leader| &leader.name);
+    let still_serves = || {
+        let status = status.load();
+        let leader = status.cluster()?.leader_member();
+        match leader.filter(|leader| Some(&leader.name) == name && leader.doc.is_running()) {
+            Some(leader) => leader.doc.checkpoint.is_none().then_some(true),
+            None => Some(false),
+        }
+    };
+    let outcome = async {
+        loop {
+            match still_serves() {
+                Some(serves) => return serves,
+                None => tokio::time::sleep(STATUS_POLL_INTERVAL).await,
+            }
+        }
+    };
+    match tokio::time::timeout(CANCELLATION_TIMEOUT, outcome).await {
+        Ok(true) => Reply::new(200, "switchover canceled"),
+        Ok(false) => Reply::new(409, "too late to cancel: the primary is shutting down"),
+        Err(_) => Reply::new(
+            409,
+            "the request was deleted, but the leader still prepares a shutdown; see pgherd explain",
+        ),
     }
 }
 

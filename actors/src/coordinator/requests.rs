@@ -4,6 +4,7 @@
 use super::Coordinator;
 use crate::mailbox;
 use actix::prelude::*;
+use pgherd_clock::timeout_without_progress;
 use pgherd_kernel::{Node, Observation};
 use pgherd_messages::coordinator::{FailsafeResponse, RequestFailsafe, RequestNodeOperation};
 use pgherd_messages::dcs_watcher::{DcsCommand, FreshCluster};
@@ -149,11 +150,13 @@ impl Coordinator {
             }
             Ok(()) => self.begin_request(request, responder, ctx),
         };
+        let status = self.status.clone();
         async move {
-            match tokio::time::timeout(allowed, response).await {
-                Ok(Ok(end)) => end,
-                Ok(Err(_)) => NodeRequestResult::Failed(err!("the agent is shutting down")),
-                Err(_) => NodeRequestResult::StillStarting,
+            let progress = async || status.load().checkpoint;
+            match timeout_without_progress(allowed, response, progress).await {
+                Some(Ok(end)) => end,
+                Some(Err(_)) => NodeRequestResult::Failed(err!("the agent is shutting down")),
+                None => NodeRequestResult::StillStarting,
             }
         }
     }

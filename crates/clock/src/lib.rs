@@ -5,12 +5,14 @@
 
 mod alarm;
 mod cadence;
+mod progress;
 mod sleep;
 mod timer;
 
 pub use alarm::{Alarm, Waker};
 pub use cadence::Cadence;
 use pgherd_types::{Instant, Now, WallTime, millis};
+pub use progress::timeout_without_progress;
 use rustix::time::{ClockId, clock_gettime};
 pub use sleep::{sleep_until, timeout};
 use std::sync::LazyLock;

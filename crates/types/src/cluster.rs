@@ -172,6 +172,27 @@ impl Cluster {
     pub fn leader_member(&self) -> Option<&Member> {
         self.members.get(&self.leader.as_ref()?.name)
     }
+
+    /// The progress of the leader's checkpoint or shutdown.
+    pub fn leader_checkpoint(&self) -> Option<crate::CheckpointProgress> {
+        self.leader_member()?.doc.checkpoint
+    }
+
+    /// Changes while a leader change advances in a phase that grows with the database: the former
+    /// leader's checkpoint and shutdown, or the replay before its successor's promotion.
+    pub fn leader_change_progress(&self) -> impl PartialEq + use<> {
+        let leader = self.leader_member().map(|member| &member.doc);
+        let successor = leader.filter(|doc| doc.role == Some(crate::Role::Replica));
+        let replayed = successor.and_then(|doc| doc.replay_lsn);
+        (self.leader_checkpoint(), replayed)
+    }
+
+    /// The switchover or failover request, if it can still be canceled.
+    pub fn cancelable_request(&self) -> Option<&FailoverKey> {
+        let is_checkpointing = self.leader_checkpoint().is_some_and(|it| !it.is_shutdown);
+        self.manual()
+            .filter(|key| key.schedule.is_some() || is_checkpointing)
+    }
     /// Whether this member's key still shows a running primary although another member is the
     /// leader. After an early failover, the key of a failed node remains until its lease expires,
     /// and its contents are outdated. In maintenance mode such a primary may really be running.

@@ -137,6 +137,11 @@ impl NodeStatus {
         self.cluster.as_ref().map(|(cluster, _)| &**cluster)
     }
 
+    /// See [`Cluster::leader_change_progress`].
+    pub fn leader_change_progress(&self) -> impl PartialEq + use<> {
+        self.cluster().map(|it| it.leader_change_progress())
+    }
+
     /// The summary of this node's promotion, until it has been read back from the DCS.
     pub fn unstored_failover(&self) -> Option<&FailoverSummary> {
         let (cluster, _) = self.cluster.as_ref()?;
