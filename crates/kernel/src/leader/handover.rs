@@ -20,7 +20,7 @@ use core::time::Duration;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{Cluster, ControlData, Error, Instant, Operation, Server, StatusKey, err};
 
-/// How long after the shutdown the leader waits for a successor to have the shutdown checkpoint.
+/// How long after the shutdown a successor that lacks the shutdown checkpoint may receive no WAL.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How far a handover has progressed. The phase is derived rather than stored, so that it cannot
@@ -108,6 +108,7 @@ fn await_successor(
     }
     let since = stop_began_at(view, now);
     let wanted = CandidateCriteria::after_shutdown(handover.request(), control, since);
+    let advanced_at = stopped_at(view, now).max(view.peers.received_wal_at().unwrap_or_default());
     match find(view, cluster, &wanted, now) {
         CandidateSearch::Able(_) => {
             let status = status::of_release(view, &cluster.status, control);
@@ -115,7 +116,7 @@ fn await_successor(
                 .with_update_on_release(ViewUpdate::StepsDown)
         }
         CandidateSearch::Probing(step) => Verdict { reason, ..*step },
-        CandidateSearch::NoCandidate(cause) if now >= stopped_at(view, now) + SUCCESSOR_TIMEOUT => {
+        CandidateSearch::NoCandidate(cause) if now >= advanced_at + SUCCESSOR_TIMEOUT => {
             abandon(view, cluster, handover, cause.into(), now)
         }
         CandidateSearch::NoCandidate(_) => {

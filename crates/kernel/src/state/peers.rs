@@ -6,7 +6,9 @@
 use alloc::collections::BTreeMap;
 use alloc::{string::String, vec::Vec};
 use core::time::Duration;
-use pgherd_types::{Instant, Member, MemberName, PeerReport, PeerResponse, Role, Timeline};
+use pgherd_types::{
+    Instant, Lsn, Member, MemberName, PeerReport, PeerResponse, ProgressTimer, Role, Timeline,
+};
 
 /// How long a member with a member key may take to respond to a probe.
 pub const PROBE_TIMEOUT_MS: u64 = 2000;
@@ -46,6 +48,8 @@ pub struct Peers {
     known: BTreeMap<MemberName, Peer>,
     round: Option<PeerRound>,
     primary_responded_at: Option<Instant>,
+    /// The highest WAL position in any response.
+    received: Option<ProgressTimer<Lsn>>,
 }
 
 impl Peers {
@@ -57,6 +61,11 @@ impl Peers {
     /// When the last probe was sent to which any primary responded.
     pub const fn primary_responded_at(&self) -> Option<Instant> {
         self.primary_responded_at
+    }
+
+    /// When the last probe was sent to which a member responded with more WAL than any before.
+    pub fn received_wal_at(&self) -> Option<Instant> {
+        self.received.map(|timer| timer.advanced_at())
     }
 
     pub fn reports(&self) -> &[PeerReport] {
@@ -170,6 +179,9 @@ impl Peers {
             if let PeerResponse::Status(status) = response {
                 let peer = self.known.entry(name.clone()).or_default();
                 peer.responded_on = status.timeline.or(peer.responded_on);
+                let first = ProgressTimer::start(status.position, Instant::default());
+                let received = self.received.get_or_insert(first);
+                received.observe(status.position.max(*received.measure()), requested_at);
                 if status.is_primary {
                     self.primary_responded_at = Some(requested_at);
                 }

@@ -408,6 +408,15 @@ fn the_leader_remains_if_no_member_has_the_shutdown_checkpoint() {
 }
 
 #[test]
+fn a_successor_that_still_receives_wal_is_awaited() {
+    let receiving = handing_over(primary())
+        .peers(vec![("b", silent()), ("c", responded(900))])
+        .peers(vec![("b", silent()), ("c", responded(999))])
+        .with_view(|v| v.ended.as_mut().unwrap().at = Instant::from_millis(20_000));
+    check(receiving, "Hold", "HandingOver");
+}
+
+#[test]
 fn the_end_of_archiving_does_not_restart_the_wait_for_a_successor() {
     let case = handing_over(primary())
         .peers(vec![("b", silent()), ("c", responded(999))])
