@@ -67,7 +67,7 @@ pub fn next_start_at(view: &View, now: Instant) -> Option<Instant> {
     (is_lossy && now < deadline).then(|| failed.at + START_RETRY_INTERVAL)
 }
 
-fn await_standby_reports(view: &View, now: Instant) -> Option<Verdict> {
+pub(super) fn await_standby_reports(view: &View, now: Instant) -> Option<Verdict> {
     let until = view.awaits_standby_reports(now)?;
     Some(Verdict::hold_until(Reason::LookingForSuccessor, until))
 }

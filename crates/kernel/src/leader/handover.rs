@@ -3,11 +3,12 @@
 //! The order of the steps preserves every commit: find a successor, shut PostgreSQL down cleanly
 //! (the walsenders send the shutdown checkpoint), confirm that a successor has that checkpoint, and
 //! only then release the leader lock and publish the final position in one transaction. If no
-//! successor has the checkpoint, this node remains the leader.
+//! successor has the checkpoint, this node remains the leader. If the shutdown was killed, a failover
+//! replaces the crash recovery only if it loses no commit.
 
 use crate::leader::candidates::{CandidateCriteria, CandidateSearch, find, probe_again};
-use crate::leader::disk;
 use crate::leader::switchover::{clear, release_obstacle};
+use crate::leader::{disk, slow_recovery};
 use crate::state::leadership::Handover;
 use crate::state::peers::PROBE_INTERVAL;
 use crate::state::server_history::TimedState;
@@ -67,7 +68,8 @@ pub fn advance(view: &View, now: Instant) -> Option<Verdict> {
         Phase::Crashed => {
             let failover = match handover {
                 // An operator who requests a switchover expects that no commit is lost.
-                Handover::Requested(_) => None,
+                Handover::Requested(_) => disk::await_standby_reports(view, now)
+                    .or_else(|| slow_recovery::fail_over(view, now)),
                 Handover::FailedDisk => disk::crashed_in_handover(view, now),
             };
             let cause = err!("PostgreSQL did not shut down cleanly");

@@ -155,6 +155,36 @@ mod tests {
     }
 
     #[test]
+    fn a_killed_shutdown_is_not_recovered_if_a_standby_has_every_commit() {
+        let after_kill = |case: Case, is_switchover: bool| {
+            let (mut view, now) = case.ended(Operation::FAST_STOP, OperationEnd::Done).build();
+            if is_switchover {
+                let request = crate::state::leadership::Handover::Requested(FailoverKey::default());
+                view.leadership.begin_handover(request);
+            }
+            observe(&mut view, now, Server::Stopped, ControlState::ShuttingDown);
+            let decision = decide(&view, now);
+            (decision.reason == Reason::RecoveryTooSlow).then(|| name_of(&decision.role))
+        };
+        let without_early_failover = || {
+            let case = leader(0).peers(vec![("b", responded(GIB)), ("c", silent())]);
+            case.with_view(|view| {
+                view.settings.early_failover = false;
+                view.settings.rewind.use_pg_rewind = Some(true);
+            })
+        };
+        let with_local_commits = || leader(0).with_server(|it| it.sync.commit = "local".into());
+        for is_switchover in [false, true] {
+            assert_eq!(after_kill(leader(0), is_switchover).unwrap(), "Hold");
+            assert_eq!(after_kill(with_local_commits(), is_switchover), None);
+        }
+        assert_eq!(
+            after_kill(without_early_failover(), true).unwrap(),
+            "Release"
+        );
+    }
+
+    #[test]
     fn a_crashed_postmaster_resigns_but_a_clean_shutdown_does_not() {
         let after_exit = |state| {
             let (mut view, now) = leader(GIB).build();

@@ -159,7 +159,7 @@ fn leave(view: &View, method: Method, reason: Reason, now: Instant) -> Verdict {
         (Method::Abort, Some(running)) => {
             Verdict::act(Action::Cancel(running.id), reason).with_update(ViewUpdate::Aborts)
         }
-        (Method::Abort, None) if !view.is_stopped() || !view.leadership.is_aborting() => {
+        (Method::Abort, None) if !view.is_stopped() || !view.leadership.is_departing() => {
             let stop = Operation::IMMEDIATE_STOP;
             start_unless_failing(view, now, stop, reason).with_update(ViewUpdate::Aborts)
         }

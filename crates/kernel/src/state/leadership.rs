@@ -89,6 +89,11 @@ impl Leadership {
         self.departure == Some(Departure::Abort)
     }
 
+    /// PostgreSQL was shut down, in any mode, so that another member can take over.
+    pub fn is_departing(&self) -> bool {
+        self.departure.is_some()
+    }
+
     /// While the outcome of a release is unknown: the status that it publishes.
     pub fn releasing(&self) -> Option<&Option<StatusKey>> {
         match &self.release {
