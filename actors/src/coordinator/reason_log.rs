@@ -109,7 +109,7 @@ pub(super) fn severity(reason: &Reason) -> log::Level {
         | Reason::FailsafeActive { .. }
         | Reason::LockLostDuring { .. }
         | Reason::HandingOver {
-            kind: HandoverKind::FailedDisk,
+            kind: HandoverKind::FailedDisk | HandoverKind::Unresponsive,
         }
         | Reason::ArchivingCutShort
         | Reason::ReleasedBecauseStopped

@@ -66,6 +66,8 @@ pub enum HandoverKind {
     ManualFailover,
     #[display("failover from a failed disk")]
     FailedDisk,
+    #[display("failover from an unresponsive primary")]
+    Unresponsive,
 }
 
 /// Identifies an operator's request to this node. The coordinator assigns increasing numbers.

@@ -2,6 +2,7 @@
 //!
 //! The leader then steps down if another member can take over, and otherwise restarts PostgreSQL.
 //! If the server can still shut down cleanly, the restart comes first, because it loses nothing. A
+//! server whose sessions are still active is shut down cleanly if a failover could lose their commits. A
 //! start that makes progress is never repeated, but is abandoned for a successor after
 //! `primary_start_timeout`.
 
@@ -94,7 +95,15 @@ pub fn enforce(view: &View, waiting: Verdict, now: Instant) -> Verdict {
     };
     let verdict = match outage {
         // The work of existing sessions does not help new ones, so it only prevents a restart.
-        Outage::Unresponsive if now >= since + allowed => yield_or_restart(Cause::Unresponsive),
+        Outage::Unresponsive if now >= since + allowed => {
+            let may_lose_commits = active_at > Some(since)
+                && view.may_be_writable()
+                && !view.failover_keeps_all_commits();
+            yield_or_restart(match may_lose_commits {
+                true => Cause::UnresponsiveWithCommits,
+                false => Cause::Unresponsive,
+            })
+        }
         Outage::Starting | Outage::Promoting if is_stalled => {
             yield_or_restart(Cause::Stalled(state))
         }

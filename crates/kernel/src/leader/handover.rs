@@ -1,10 +1,12 @@
-//! Transfers leadership after a clean shutdown, on request or because the leader's disk has failed.
+//! Transfers leadership after a clean shutdown, on request, or because the leader's disk has failed
+//! or its server is unresponsive.
 //!
 //! The order of the steps preserves every commit: find a successor, shut PostgreSQL down cleanly
 //! (the walsenders send the shutdown checkpoint), confirm that a successor has that checkpoint, and
 //! only then release the leader lock and publish the final position in one transaction. If no
 //! successor has the checkpoint, this node remains the leader. If the shutdown was killed, a failover
-//! replaces the crash recovery only if it loses no commit.
+//! replaces the crash recovery only if it loses no commit, or for an unresponsive server no more than
+//! `maximum_lag_on_failover`.
 
 use crate::leader::candidates::{CandidateCriteria, CandidateSearch, find, probe_again};
 use crate::leader::switchover::{clear, release_obstacle};
@@ -71,6 +73,7 @@ pub fn advance(view: &View, now: Instant) -> Option<Verdict> {
                 Handover::Requested(_) => disk::await_standby_reports(view, now)
                     .or_else(|| slow_recovery::fail_over(view, now)),
                 Handover::FailedDisk => disk::crashed_in_handover(view, now),
+                Handover::Unresponsive => fail_over_within_lag_limit(view, cluster, now),
             };
             let cause = err!("PostgreSQL did not shut down cleanly");
             failover.or_else(|| Some(abandon(view, cluster, handover, cause, now)))
@@ -123,6 +126,33 @@ fn await_successor(
         }
         CandidateSearch::NoCandidate(_) => {
             probe_again(view, cluster, wanted, PROBE_INTERVAL, reason, now)
+        }
+    }
+}
+
+/// The published position is as old as the last successful health check, so the lag limit is applied
+/// to the real end of the WAL. `None` if no member is within it, or that end is not found in `ttl`.
+fn fail_over_within_lag_limit(view: &View, cluster: &Cluster, now: Instant) -> Option<Verdict> {
+    let (control, stopped_at) = (view.control()?, stopped_at(view, now));
+    let Some(wal_end) = control.wal_end else {
+        let until = stopped_at + view.settings.ttl;
+        return (now < until).then(|| Verdict::hold_until(Reason::VerifyingWal, until));
+    };
+    match find(
+        view,
+        cluster,
+        &CandidateCriteria::by(None, wal_end, stopped_at),
+        now,
+    ) {
+        CandidateSearch::Probing(step) => Some(*step),
+        CandidateSearch::NoCandidate(_) => None,
+        CandidateSearch::Able(_) => {
+            let status = StatusKey {
+                optime: wal_end.max(cluster.status.optime),
+                ..status::of_stopped(view, &cluster.status, control)
+            };
+            let release = release_once(view, now, Some(status), Reason::StoppedToFailOver);
+            Some(release.with_update_on_release(ViewUpdate::CannotServe))
         }
     }
 }

@@ -26,6 +26,9 @@ pub enum Cause {
     /// PostgreSQL has not responded for `ttl`. A server that rejects the agent's credentials
     /// responds.
     Unresponsive,
+    /// The same, but its sessions have been active meanwhile, and a failover could lose their
+    /// commits.
+    UnresponsiveWithCommits,
     /// A start or a promotion has made no progress for `ttl`. Holds its description.
     Stalled(&'static str),
     /// Logins fail with a system error even after a restart.
@@ -69,7 +72,7 @@ enum Successor {
 /// How the leader gives up its role.
 enum Method {
     /// A clean shutdown, so that no commit is lost.
-    Handover,
+    HandOver(Handover),
     /// Cancel the running operation, or else shut down immediately. A release follows.
     Abort,
     /// A fast shutdown, which sends all WAL to the connected standbys, and then a release.
@@ -99,6 +102,8 @@ impl Cause {
         match self {
             Self::Unresponsive =>
                 (LastKnown, Abort, Reason::SteppingDownUnresponsive, Continue),
+            Self::UnresponsiveWithCommits =>
+                (Eligible, HandOver(Handover::Unresponsive), Reason::SteppingDownUnresponsive, Continue),
             Self::Stalled(state) =>
                 (Eligible, Abort, Reason::SteppingDownStalled { state }, Continue),
             Self::Broken =>
@@ -114,7 +119,7 @@ impl Cause {
             Self::StoppedOnFullDisk =>
                 (WithHealthyDisk, Release, Reason::StoppedToFailOver, Continue),
             Self::WritesFail(disk) =>
-                (WithHealthyDisk, Handover, failed_disk, ServeReads(disk)),
+                (WithHealthyDisk, HandOver(Handover::FailedDisk), failed_disk, ServeReads(disk)),
             Self::CrashedInHandover(disk) =>
                 (WithHealthyDisk, Release, Reason::DiskPreventsStart { disk }, Continue),
             Self::RecoveryFails(disk) =>
@@ -145,15 +150,21 @@ pub fn step_down(view: &View, cause: Cause, now: Instant) -> Option<Verdict> {
 
 /// Begins a handover with a fast shutdown.
 pub fn begin_handover(view: &View, handover: Handover, now: Instant) -> Verdict {
-    let stop = Operation::FAST_STOP;
     let kind = handover.kind();
-    start_unless_failing(view, now, stop, Reason::HandingOver { kind })
-        .with_update(ViewUpdate::Handover(handover))
+    leave(
+        view,
+        Method::HandOver(handover),
+        Reason::HandingOver { kind },
+        now,
+    )
 }
 
 fn leave(view: &View, method: Method, reason: Reason, now: Instant) -> Verdict {
     match (method, &view.operation) {
-        (Method::Handover, _) => begin_handover(view, Handover::FailedDisk, now),
+        (Method::HandOver(handover), _) => {
+            start_unless_failing(view, now, Operation::FAST_STOP, reason)
+                .with_update(ViewUpdate::Handover(handover))
+        }
         (Method::ShutDown, _) => start_unless_failing(view, now, Operation::FAST_STOP, reason)
             .with_update(ViewUpdate::Aborts),
         (Method::Abort, Some(running)) => {
@@ -202,8 +213,8 @@ fn search(view: &View, successor: Successor, method: &Method, now: Instant) -> C
         };
         criteria.only = request.candidate.as_ref();
         (criteria.allow_asynchronous, criteria.received) = (true, Received::Anything);
-    } else if matches!(method, Method::Handover) || planted!(view, LagLimitOnStepDown) {
-        // The successor must receive the remaining WAL within seconds.
+    } else if matches!(method, Method::HandOver(_)) || planted!(view, LagLimitOnStepDown) {
+        // Clients wait while the successor receives the remaining WAL.
         criteria.received = Received::CloseTo(cluster.status.optime);
     }
     match find(view, cluster, &criteria, now) {

@@ -11,18 +11,23 @@ pub enum Handover {
     Requested(FailoverKey),
     /// The leader's disk refuses writes.
     FailedDisk,
+    /// PostgreSQL does not respond to new connections, but its sessions may still commit.
+    Unresponsive,
 }
 
 impl Handover {
     pub fn kind(&self) -> HandoverKind {
-        self.request()
-            .map_or(HandoverKind::FailedDisk, FailoverKey::kind)
+        match self {
+            Self::Requested(key) => key.kind(),
+            Self::FailedDisk => HandoverKind::FailedDisk,
+            Self::Unresponsive => HandoverKind::Unresponsive,
+        }
     }
 
     pub fn request(&self) -> Option<&FailoverKey> {
         match self {
             Self::Requested(key) => Some(key),
-            Self::FailedDisk => None,
+            Self::FailedDisk | Self::Unresponsive => None,
         }
     }
 }

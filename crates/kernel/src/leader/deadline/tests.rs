@@ -1,3 +1,4 @@
+use crate::state::leadership::Handover;
 use crate::state::view::RunningOperation;
 use crate::testing::*;
 use pgherd_types::{Instant, Lsn, Operation, OperationId, Server, Timeline};
@@ -30,10 +31,37 @@ fn a_hung_primary_without_a_successor_is_restarted_unless_it_is_busy() {
     check(alone(overdue()), "Stop Immediate", "RestartingStalled");
     check(alone(active(overdue())), "Hold", "Unresponsive");
     check(
-        with_successor(active(overdue())),
+        with_successor(overdue()),
         "Stop Immediate",
         "UnresponsiveMakesRoom",
     );
+}
+
+#[test]
+fn a_hung_primary_with_active_sessions_is_shut_down_cleanly() {
+    let case = with_successor(active(hung().since(30_000)));
+    check(case, "Stop Fast", "UnresponsiveMakesRoom");
+}
+
+#[test]
+fn if_that_shutdown_is_killed_the_lag_is_measured_against_the_end_of_the_wal() {
+    let killed = |wal_end: Option<u64>| {
+        with_successor(primary().stopped())
+            .ended(Operation::FAST_STOP, pgherd_types::OperationEnd::Done)
+            .with_view(|view| view.leadership.begin_handover(Handover::Unresponsive))
+            .with_control(|control| {
+                control.state = pgherd_types::postgres::ControlState::InProduction;
+                control.wal_end = wal_end.map(Lsn);
+            })
+    };
+    check(killed(None), "Hold", "VerifyingWal");
+    check(
+        killed(Some(54 << 20)),
+        "Start StartPrimary",
+        "HandoverGivenUp",
+    );
+    let release = check(killed(Some(5000)), "Release", "StoppedToFailOver").role;
+    assert!(matches!(release, crate::Action::Release(Some(status)) if status.optime == Lsn(5000)));
 }
 
 #[test]
