@@ -256,6 +256,12 @@ impl Observer {
         if let Some(standby) = catalog_lock::detect(server, postmaster, &error).await {
             return (Alive::Postmaster(postmaster), Server::WarmStandby(standby));
         }
+        if (error.is_timeout() || error.has_code(&SqlState::TOO_MANY_CONNECTIONS))
+            && let Some(primary) = catalog_lock::blocked_primary(server, postmaster).await
+        {
+            self.log_refusal(primary.refuses.as_ref());
+            return (Alive::Postmaster(postmaster), Server::Refusing(primary));
+        }
         // PostgreSQL may have died or begun to stop meanwhile.
         let found = processes(server).await;
         let state = match &found {

@@ -1,14 +1,18 @@
-//! Observes a standby that has replayed an exclusive lock on a system catalog.
+//! Observes a server on which an exclusive lock on a system catalog blocks logins or queries.
 //!
-//! Logins and queries wait until the primary's transaction ends. If the primary is down, only a
-//! promotion releases the lock, so the server is treated as a warm standby.
+//! A standby has replayed the lock, and waits until the primary's transaction ends. If the primary
+//! is down, only a promotion releases the lock, so the server is treated as a warm standby.
+//!
+//! On a primary, a request for such a lock is enough, for example a `VACUUM FULL` that waits for
+//! `pg_dump`. Open sessions still commit, so the server is treated as rejecting the agent.
 
 use crate::observe::warm_standby;
+use crate::server::control_data::has_signal_file;
 use crate::server::{Postgres, accept};
 use pgherd_postmaster::{Postmaster, title};
 use pgherd_process::descendants;
 use pgherd_sql_client::error::SqlError;
-use pgherd_types::RunningServer;
+use pgherd_types::{RunningServer, err};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_postgres::error::SqlState;
@@ -45,6 +49,26 @@ pub(super) async fn unchanged(
     observe(server, postmaster)
         .await
         .filter(|it| it.received == wal_end)
+}
+
+/// The state of a primary whose logins wait for a lock. A hung server fails the probe, which needs
+/// no login.
+pub(super) async fn blocked_primary(
+    server: &Postgres,
+    postmaster: Postmaster,
+) -> Option<RunningServer> {
+    let data_dir = &server.options.data_dir;
+    let is_blocked = !has_signal_file(data_dir)
+        && has_waiting_login(postmaster)
+        && accept::responds(data_dir).await;
+    is_blocked.then(|| RunningServer {
+        refuses: Some(err!(
+            "logins wait for a lock on a system catalog",
+            hint = "in an open session, find the blocking process in pg_locks and cancel it, or \
+                    cancel a waiting VACUUM FULL, REINDEX or LOCK"
+        )),
+        ..RunningServer::default()
+    })
 }
 
 async fn observe(server: &Arc<Postgres>, postmaster: Postmaster) -> Option<RunningServer> {

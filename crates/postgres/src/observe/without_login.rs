@@ -17,6 +17,7 @@ use crate::data_dir::timeline_files;
 use crate::data_dir::wal_end::standby_wal_end_without_position;
 use crate::observe::wal_timeline::timeline_of;
 use crate::server::Postgres;
+use crate::server::session::STATEMENT_TIMEOUT;
 use crate::sql::replication::{self, Identified};
 use pgherd_postmaster::{Postmaster, startup_process, title};
 use pgherd_process::descendants;
@@ -56,7 +57,14 @@ pub(crate) async fn complete(
         .into_iter()
         .filter_map(title)
         .collect();
-    let identified = identified(server).await;
+    let flushed = match in_recovery {
+        true => None,
+        false => flushed_by_open_session(server).await,
+    };
+    let identified = match flushed {
+        Some(identified) => identified,
+        None => identified(server).await,
+    };
     let timeline = identified
         .timeline
         .map(Timeline)
@@ -147,6 +155,21 @@ pub(super) fn streamed_to(title: &str) -> Option<Lsn> {
         .trim()
         .parse()
         .ok()
+}
+
+/// A lock on a system catalog blocks replication connections too, but not this query in the
+/// monitoring connection.
+async fn flushed_by_open_session(server: &Postgres) -> Option<Identified> {
+    let query = "SELECT lsn, pg_catalog.pg_walfile_name(lsn) \
+                 FROM pg_catalog.pg_current_wal_flush_lsn() AS lsn";
+    let session = server.monitoring.session()?;
+    let rows = session.rows(query, STATEMENT_TIMEOUT).await.ok()?;
+    let row = rows.first()?;
+    Some(Identified {
+        position: row.get(0)?.parse().ok(),
+        timeline: u32::from_str_radix(row.get(1)?.get(..8)?, 16).ok(),
+        system_id: None,
+    })
 }
 
 async fn identified(server: &Postgres) -> Identified {
