@@ -11,8 +11,8 @@ use crate::postgres::{Postgres, Proc};
 use crate::world::{Ev, World};
 use pgherd_kernel::simulation::{margin_ms, slow_network};
 use pgherd_kernel::{
-    CheckpointReport, Command, LeaseView, Observation, ProbePurpose, Quiescent, Ready, Reason,
-    Records, Startup, Unmanaged,
+    Command, LeaseView, Observation, ProbePurpose, Quiescent, Ready, Reason, Records, Startup,
+    Unmanaged,
 };
 use pgherd_types::early::{ContactMember, PollMembers, RequestFencingVotes};
 use pgherd_types::{
@@ -28,7 +28,6 @@ const START_BLOCKED_MS: u64 = 10_000;
 /// Delay between a reconnect request and the standby's connection attempt.
 const RECONNECT_DELAY_MS: u64 = 20;
 
-const CHECKPOINT_MS: u64 = 15;
 /// Duration of the search for the end of WAL on a former primary. A health check reports the result
 /// immediately afterwards.
 const WAL_END_SEARCH_MS: u64 = 20;
@@ -312,10 +311,7 @@ impl World {
                 timeout,
                 ..
             } => self.query_standby(n, member, sent_at, timeout),
-            Command::Checkpoint => {
-                let fact = Box::new(Observation::Checkpoint(CheckpointReport::Completed));
-                self.push(now + CHECKPOINT_MS, Ev::Turn { n, inc, fact });
-            }
+            Command::Checkpoint => self.run_checkpoint(n),
             Command::Reconnect => self.schedule_connect(n, RECONNECT_DELAY_MS),
             Command::AlignSync {
                 round,
@@ -515,7 +511,7 @@ impl World {
     pub fn observe(&mut self, n: usize) {
         let now = self.clocks(n);
         let node = &mut self.nodes[n];
-        let stalled = node.pg.stalled_until > self.now;
+        let stalled = node.pg.stalled_until > self.now || node.pg.logins_hang(self.now);
         let (searches, inc) = (node.pg.lacks_wal_end(), node.inc);
         let mut state = node.pg.observe(now.mono, now.wall, stalled);
         let operation = node.agent.as_ref().and_then(|agent| agent.op.as_ref());

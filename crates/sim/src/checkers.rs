@@ -95,6 +95,8 @@ pub struct Checks {
     pub timelines: Vec<Option<(u64, Timeline)>>,
     /// A primary has been available continuously since this time.
     pub serving_since: Option<u64>,
+    /// No primary has passed its health check since this time (L14).
+    pub unavailable_since: Option<u64>,
     /// State for L10 to L12.
     pub deadlines: Vec<deadlines::Deadline>,
     /// All nodes have been healthy since this time.
@@ -141,6 +143,7 @@ impl Checks {
             loss_tolerated_until: 0,
             timelines: vec![None; nodes],
             serving_since: None,
+            unavailable_since: None,
             deadlines: Vec::new(),
             settled_since: None,
             consumer: slots::Consumer::default(),

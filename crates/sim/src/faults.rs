@@ -30,6 +30,8 @@ pub enum Fault {
     BackendCrashAfterLoad,
     /// PostgreSQL hangs.
     PostgresStall,
+    /// New connections to the primary hang, while open sessions commit (dedicated runs only).
+    LoginsHang,
     /// The primary hangs while its standbys are 50 MB behind.
     StallDuringLoad,
     /// A transaction with many subtransactions is open on the primary.
@@ -483,6 +485,7 @@ impl World {
                 self.nodes[n].recovery_lasts_until = over;
                 self.pg_crash(n);
             }
+            Fault::LoginsHang => self.nodes[n].pg.logins_hang_until = over,
             Fault::PromotionHangs => self.nodes[n].promotion_hangs_until = over,
             Fault::SmartShutdown => return self.pg_stop_smart(n, over),
             Fault::SharedMemoryRemoved => {

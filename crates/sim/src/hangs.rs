@@ -67,7 +67,8 @@ impl World {
         true
     }
 
-    /// When a health check last found the server working on its start, promotion or shutdown.
+    /// When a health check last found the server working on its start, promotion or shutdown, or
+    /// for its sessions while it was unresponsive.
     pub fn observe_activity(&mut self, n: usize, now: Instant) -> Option<Instant> {
         let node = &mut self.nodes[n];
         let (pg, agent) = (&node.pg, node.agent.as_mut()?);
@@ -75,6 +76,7 @@ impl World {
         let promotes = op.is_some_and(|it| matches!(it.operation, Operation::Promote { .. }));
         let works = match pg.proc {
             _ if pg.stalled_until.max(pg.startup_hangs_until) > self.now => false,
+            _ if pg.logins_hang(self.now) => true,
             Proc::Starting => !pg.needs_wal(),
             Proc::Stopping => !pg.awaits_sessions,
             Proc::Running if promotes => !pg.has_recovery_conflict(),

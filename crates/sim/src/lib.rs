@@ -47,6 +47,8 @@ pub mod scenario_file;
 pub mod server;
 pub mod sites;
 pub mod slots;
+pub mod slow_primary;
+pub mod storage;
 pub mod store;
 pub mod sync_manager;
 pub mod sync_rep;

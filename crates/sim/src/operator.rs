@@ -19,6 +19,7 @@ use pgherd_types::{
     Upstream,
 };
 
+/// How long a fast shutdown may make no progress.
 const FAST_STOP_TIMEOUT_MS: u64 = 30_000;
 /// How long a standby without an upstream has to confirm that it no longer receives WAL.
 const DETACH_TIMEOUT_MS: u64 = 5_000;
@@ -336,6 +337,7 @@ impl World {
                 self.push(self.now + FAST_STOP_TIMEOUT_MS, Ev::OpStep { n, inc, id });
             }
             StopMode::Immediate => {
+                self.check_kill_ends_no_work(n);
                 self.pg_stop_immediately(n);
                 let took = self.kill_time()
                     + if self.nodes[n].pg.proc == Proc::Orphaned {
@@ -427,6 +429,9 @@ impl World {
             | Operation::PrePromote
             | Operation::Follow { .. } => self.op_ends(n, OperationEnd::Done),
             Operation::Stop { .. } if self.nodes[n].pg.proc == Proc::Archiving => {}
+            Operation::Stop { .. } if self.checkpointed_within(n, FAST_STOP_TIMEOUT_MS) => {
+                self.push(self.now + FAST_STOP_TIMEOUT_MS, Ev::OpStep { n, inc, id })
+            }
             Operation::Stop { .. } => self.op_ends(
                 n,
                 OperationEnd::Failed("PostgreSQL did not stop in time".into()),
@@ -569,6 +574,7 @@ impl World {
                 self.push(self.now + 10, Ev::OpStep { n, inc, id });
             }
             Operation::StartPrimary | Operation::Promote { .. } | Operation::Stop { .. } => {
+                self.check_kill_ends_no_work(n);
                 self.pg_stop_immediately(n);
                 let took = self.kill_time() + 200;
                 self.pg_kill(n, took);

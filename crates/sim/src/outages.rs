@@ -92,7 +92,7 @@ impl Setup {
         setup
     }
 
-    fn without_faults(seed: u64, rng: &mut Rng) -> Self {
+    pub(crate) fn without_faults(seed: u64, rng: &mut Rng) -> Self {
         let (ttl, loop_wait, retry_timeout) = rng.pick(&[(30, 10, 10), (10, 2, 2)]);
         let mut settings = settings(ttl, loop_wait, retry_timeout);
         settings.early_failover = rng.permille(800);

@@ -201,6 +201,10 @@ pub struct Postgres {
     pub sync: SyncRep,
     /// The server hangs until this simulation time.
     pub stalled_until: u64,
+    /// Until this simulation time new connections hang, while open sessions commit.
+    pub logins_hang_until: u64,
+    /// `None` until the first checkpoint since the start, or without [`crate::storage::Storage`].
+    pub checkpoint: Option<crate::storage::Checkpoint>,
     /// The agent has suspended the server, which therefore keeps hanging.
     pub is_suspended: bool,
     /// Until this simulation time the server rejects the agent's connections but serves its
@@ -249,6 +253,9 @@ impl Postgres {
     /// Does the server accept new connections, including those for replication?
     pub fn admits_sessions(&self) -> bool {
         self.proc == Proc::Running && !self.is_warm && !self.is_broken
+    }
+    pub fn logins_hang(&self, now: u64) -> bool {
+        self.proc == Proc::Running && now < self.logins_hang_until
     }
     pub fn has_recovery_conflict(&self) -> bool {
         self.replay_waits_for(ReplayWait::Conflict)

@@ -27,6 +27,7 @@ use crate::faults::{self, Fault, FaultTarget, PlannedFault};
 use crate::mutants::InjectedBug;
 use crate::operations::workload::Workload;
 use crate::rng::Rng;
+use crate::storage::Storage;
 use crate::store::Store;
 use pgherd_kernel::simulation::Mutant;
 use pgherd_types::{RewindPolicy, Settings, StandbyCluster, SyncMode, Tags};
@@ -78,6 +79,8 @@ pub struct Setup {
     pub cost_limit: Option<CostLimit>,
     /// The fault at this time hits the primary, and no other member is impaired (L10, L12).
     pub outage_at: Option<u64>,
+    /// Without it, checkpoints are short.
+    pub storage: Option<Storage>,
 }
 
 /// `ttl`, `loop_wait`, `retry_timeout` and the length of the fault period, in seconds.
@@ -416,6 +419,7 @@ impl Setup {
             cost_limit: None,
             ends_early: false,
             outage_at: None,
+            storage: None,
         }
     }
 }

@@ -49,6 +49,7 @@ impl World {
         (pg.unread, pg.machine_shuts_down) = (None, false);
         (pg.is_warm, pg.is_broken, pg.awaits_sessions) = (false, false, false);
         (pg.blocked_replay, pg.startup_hangs_until) = (None, 0);
+        (pg.checkpoint, pg.logins_hang_until) = (None, 0);
         pg.sync = pg.data.as_ref().map(SyncRep::of).unwrap_or_default();
         (pg.waited_for, pg.consumers_held) = (pg.standby_slots_file.clone(), false);
         let pid = pg.pid;
@@ -223,7 +224,7 @@ impl World {
             Proc::Stopping if !pg.awaits_sessions => {}
             Proc::Running | Proc::Stopping => {
                 (pg.proc, pg.awaits_sessions) = (Proc::Stopping, false);
-                let took = self.rng.range(5, 100);
+                let took = self.rng.range(5, 100) + self.schedule_checkpoint(n);
                 self.push(self.now + took, Ev::PgShutdownCheckpoint { n, pid });
             }
             Proc::Stopped | Proc::Archiving | Proc::Dying | Proc::Orphaned => {}

@@ -33,6 +33,8 @@ const READERS: &[&str] = &[
     "note_slot_safety",
     // L10 is defined by the agent's prediction.
     "predicted_failover",
+    // L14 is defined by the agent's health check.
+    "passes_primary_check",
 ];
 
 fn sources(path: &Path) -> Vec<PathBuf> {

@@ -33,7 +33,7 @@ fn coverage_min_seeds(store: Store) -> u64 {
 
 const OPERATIONS_COVERAGE_MIN_SEEDS: u64 = 1000;
 
-const USAGE: &str = "usage: explore --seeds N [--from S] [--failures N] [--operations | --disturbances | --outages | --workload | --store NAME | --mutant NAME | --like NAME] | --seed X [..] | --scenario FILE";
+const USAGE: &str = "usage: explore --seeds N [--from S] [--failures N] [--operations | --disturbances | --outages | --slow | --workload | --store NAME | --mutant NAME | --like NAME] | --seed X [..] | --scenario FILE";
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -66,7 +66,8 @@ fn main() {
     let disturbances = arguments.iter().any(|it| it == "--disturbances");
     let outages = arguments.iter().any(|it| it == "--outages");
     let workload = arguments.iter().any(|it| it == "--workload");
-    let is_focused = disturbances || outages || workload || injected.or(like).is_some();
+    let slow = arguments.iter().any(|it| it == "--slow");
+    let is_focused = disturbances || outages || slow || workload || injected.or(like).is_some();
     if operations && (store != Store::Etcd || is_focused) {
         usage_error("--operations with another kind of run");
     }
@@ -76,6 +77,7 @@ fn main() {
         (None, None) if operations => Setup::with_operation(seed),
         (None, None) if disturbances => Setup::disturbed(seed),
         (None, None) if outages => Setup::with_outage(seed),
+        (None, None) if slow => Setup::with_slow_primary(seed),
         (None, None) if workload => Setup::draw(seed).with_workload().on(store),
         (None, None) => Setup::draw(seed).on(store),
     };
@@ -137,7 +139,7 @@ fn check_options(arguments: &[String]) {
                 println!("{USAGE}");
                 std::process::exit(0);
             }
-            "--operations" | "--disturbances" | "--outages" | "--workload" => {}
+            "--operations" | "--disturbances" | "--outages" | "--slow" | "--workload" => {}
             "--seeds" | "--from" | "--failures" | "--seed" | "--store" | "--mutant" | "--like"
             | "--scenario" => {
                 if arguments.next().is_none() {

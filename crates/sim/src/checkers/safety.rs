@@ -23,6 +23,7 @@ impl World {
         self.check_poolers();
         self.check_operation();
         self.check_cost();
+        self.check_planned_pause();
         self.check_deadlines();
     }
 
