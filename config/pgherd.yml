@@ -134,7 +134,7 @@ postgresql:
   # custom_conf: /etc/postgresql/demo/my.conf    # included instead of the original postgresql.conf
   # proxy_address: 127.0.0.1:6432                # a connection pooler in front of this server
   # use_unix_socket: false       # true: connect through the Unix socket instead of TCP
-  # pg_ctl_timeout: 60           # seconds allowed for a start or a clean shutdown
+  # pg_ctl_timeout: 60           # if set, also kills a shutdown that makes progress
   # callbacks:                   # commands that pgherd runs with <action> <role> <scope>
   #   on_start: /etc/pgherd/callback.sh
   #   on_stop: /etc/pgherd/callback.sh
