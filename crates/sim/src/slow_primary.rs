@@ -87,11 +87,15 @@ impl World {
         }
     }
 
-    /// L14: if clients dirty few buffers, a planned shutdown is a short pause.
+    /// L14: a restart moves no primary, and if clients dirty few buffers, a planned shutdown is a
+    /// short pause.
     pub(crate) fn check_planned_pause(&mut self) {
         let Some((event, storage)) = self.only_event().filter(|_| self.now >= SETTLED_AT) else {
             return;
         };
+        if event == Fault::Restart && !self.checks.made.is_empty() {
+            return self.fail("L14: a restart has caused a failover".to_owned());
+        }
         let is_light = storage.dirtied_bytes_per_ms <= storage.written_bytes_per_ms / 2;
         if event == Fault::LoginsHang || !is_light {
             return;

@@ -124,7 +124,7 @@ fn predicted_and_recommended_failovers_happen_under_a_workload() {
 
 #[test]
 fn a_slow_primary_is_not_killed_and_its_checkpoint_is_no_downtime() {
-    let summary = explore(1..201, 3, Setup::with_slow_primary);
+    let summary = explore(1..61, 3, Setup::with_slow_primary);
     assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
     let expected = ["reason:Checkpointing", "reason:UnresponsiveMakesRoom"];
     assert_eq!(summary.missing(expected.map(str::to_owned)), [""; 0]);

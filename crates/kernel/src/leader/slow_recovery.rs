@@ -157,12 +157,13 @@ mod tests {
     #[test]
     fn a_killed_shutdown_is_not_recovered_if_a_standby_has_every_commit() {
         let after_kill = |case: Case, is_switchover: bool| {
-            let (mut view, now) = case.ended(Operation::FAST_STOP, OperationEnd::Done).build();
+            let (mut view, now) = case.build();
             if is_switchover {
                 let request = crate::state::leadership::Handover::Requested(FailoverKey::default());
                 view.leadership.begin_handover(request);
             }
             observe(&mut view, now, Server::Stopped, ControlState::ShuttingDown);
+            view.crash_recovery.fast_shutdown_ended();
             let decision = decide(&view, now);
             (decision.reason == Reason::RecoveryTooSlow).then(|| name_of(&decision.role))
         };

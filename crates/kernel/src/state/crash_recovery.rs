@@ -20,6 +20,8 @@ pub struct CrashRecoveryMemory {
     since: Option<Instant>,
     /// The same for the preceding crash.
     previous: Option<Instant>,
+    /// The recovery would run on a disk that could not complete a fast shutdown.
+    follows_killed_shutdown: bool,
 }
 
 impl CrashRecoveryMemory {
@@ -34,7 +36,14 @@ impl CrashRecoveryMemory {
         let (Some(since), Some(replayed)) = (self.since, self.standby_replayed) else {
             return false;
         };
-        replayed.ahead_of(control.redo_lsn) > REPLAY_BYTES_MAX || now >= since + RECOVERY_TIME_MAX
+        self.follows_killed_shutdown
+            || replayed.ahead_of(control.redo_lsn) > REPLAY_BYTES_MAX
+            || now >= since + RECOVERY_TIME_MAX
+    }
+
+    /// A fast shutdown has ended, and the stopped server has been observed.
+    pub fn fast_shutdown_ended(&mut self) {
+        self.follows_killed_shutdown = self.since.is_some();
     }
 
     /// Whether this crash closely follows another one, or the failure of the previous leader.
@@ -45,6 +54,7 @@ impl CrashRecoveryMemory {
 
     fn ended(&mut self) {
         self.previous = self.since.take().or(self.previous);
+        self.follows_killed_shutdown = false;
     }
 
     pub fn observed(&mut self, state: &PostgresState) {

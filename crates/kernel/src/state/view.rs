@@ -550,11 +550,8 @@ impl View {
         let settings = &self.settings;
         let is_allowed = settings.primary_start_timeout.is_none() && !settings.pause;
         let control = self.control();
-        // A recovery would run on the disk that could not complete the shutdown.
-        let was_killed = self.crash_recovery.since().is_some()
-            && (self.ended.as_ref()).is_some_and(|last| last.operation == Operation::FAST_STOP);
         is_allowed
-            && (was_killed || control.is_some_and(|it| self.crash_recovery.is_slow(it, now)))
+            && control.is_some_and(|control| self.crash_recovery.is_slow(control, now))
             && self.leads(now)
             && self.failover_keeps_all_commits()
             && !self.must_spare_last_standby()

@@ -237,6 +237,9 @@ impl View {
         if end == OperationEnd::Done {
             self.data_copied(&running.operation, running.since);
         }
+        if running.operation == Operation::FAST_STOP {
+            self.crash_recovery.fast_shutdown_ended();
+        }
         match (&running.operation, &end) {
             (Operation::Rewind { .. } | Operation::Clone { .. }, OperationEnd::Done) => {
                 self.lineage.divergence_resolved();
