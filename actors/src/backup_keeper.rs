@@ -298,7 +298,7 @@ impl BackupKeeper {
         }
         let expiry = self.expiry().unwrap_or(Expiry::None);
         let scheduled = self.scheduled(now).filter(|_| !self.is_outdated);
-        if let Some((kind, control)) = self.attempts.begin(scheduled, now) {
+        if let Some((kind, control)) = self.attempts.begin(scheduled) {
             self.take(kind, expiry, control, ctx);
         }
     }
@@ -405,9 +405,7 @@ impl BackupKeeper {
         let server = self.server.clone();
         let read = spawn_blocking(move || pgherd_backup::backup_progress(&server));
         mailbox::after(ctx, read, |progress, keeper, _| {
-            keeper
-                .attempts
-                .progress(progress.unwrap_or_default(), boottime());
+            keeper.attempts.progress(progress.unwrap_or_default());
         });
     }
 

@@ -2,7 +2,7 @@
 
 use pgherd_api::backup::{AttemptState, BackupAttempt};
 use pgherd_postgres::OperationControl;
-use pgherd_types::{BackupKind, Error, Instant, Result, WallTime, err};
+use pgherd_types::{BackupKind, Error, Instant, Result, WallTime};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,8 +12,6 @@ const FIRST_RETRY_DELAY: Duration = Duration::from_secs(10);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(900);
 /// Limits the rate of backups that succeed, but leave the repository without a usable one.
 const SUCCESS_DELAY: Duration = Duration::from_secs(30);
-/// pgBackRest logs each file, and a file has at most 1 GB.
-const STALL_TIMEOUT: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
 pub(super) struct Attempts {
@@ -28,8 +26,6 @@ pub(super) struct Attempts {
 
 struct Running {
     control: Arc<OperationControl>,
-    /// The size of the log, and since when.
-    logged: (u64, Instant),
     cancellation: Option<Error>,
 }
 
@@ -116,7 +112,6 @@ impl Attempts {
     pub fn begin(
         &mut self,
         scheduled: Option<BackupKind>,
-        now: Instant,
     ) -> Option<(BackupKind, Arc<OperationControl>)> {
         if !self.is_idle() {
             return None;
@@ -129,24 +124,12 @@ impl Attempts {
         let (kind, control) = (attempt.kind, Arc::new(OperationControl::new(None)));
         self.running = Some(Running {
             control: control.clone(),
-            logged: (0, now),
             cancellation: None,
         });
         Some((kind, control))
     }
 
-    pub fn progress(&mut self, (log_bytes, percent): (u64, Option<u8>), now: Instant) {
-        let Some(running) = &mut self.running else {
-            return;
-        };
-        if log_bytes != running.logged.0 {
-            running.logged = (log_bytes, now);
-        } else if now >= running.logged.1 + STALL_TIMEOUT {
-            running.cancel(err!(
-                "it has made no progress for an hour",
-                hint = "check the repository"
-            ));
-        }
+    pub fn progress(&mut self, percent: Option<u8>) {
         if let Some(attempt) = self.with_state(AttemptState::Running) {
             attempt.percent = percent.or(attempt.percent);
         }
@@ -213,32 +196,11 @@ mod tests {
     #[test]
     fn a_request_waits_for_the_running_backup_but_not_for_a_retry() {
         let mut attempts = Attempts::default();
-        assert!(attempts.begin(Some(Incremental), at(0)).is_some());
+        assert!(attempts.begin(Some(Incremental)).is_some());
         assert_eq!(attempts.request(Incremental), attempts.request(Full));
-        assert!(attempts.begin(None, at(1)).is_none());
+        assert!(attempts.begin(None).is_none());
         attempts.end(Err("full disk".into()), at(2));
         assert!(!attempts.may_begin(at(11)) && attempts.may_begin(at(12)));
-        assert_eq!(
-            attempts.begin(None, at(3)).map(|(kind, _)| kind),
-            Some(Full)
-        );
-    }
-
-    #[test]
-    fn a_backup_without_progress_is_cancelled() {
-        let mut attempts = Attempts::default();
-        let (_, control) = attempts.begin(Some(Full), at(0)).unwrap();
-        attempts.progress((100, Some(3)), at(1000));
-        attempts.progress((100, Some(3)), at(4599));
-        assert!(control.check_cancelled().is_ok());
-        attempts.progress((100, Some(3)), at(4600));
-        assert!(control.check_cancelled().is_err());
-        assert!(
-            attempts
-                .end(Err("cancelled".into()), at(4601))
-                .unwrap()
-                .to_string()
-                .contains("no progress")
-        );
+        assert_eq!(attempts.begin(None).map(|(kind, _)| kind), Some(Full));
     }
 }

@@ -19,7 +19,7 @@ use pgherd_types::{BackupReport, Error, LatestBackup, err};
 use serde_json::json;
 use std::time::Duration;
 
-/// Each command of a survey is killed sooner, unless it is blocked in the kernel.
+/// A command of a survey that makes no progress is killed sooner, unless it is blocked in the kernel.
 const SURVEY_DURATION_MAX: Duration = Duration::from_secs(150);
 /// A backup is normally begun within seconds.
 const OVERDUE_AFTER_MS: i64 = 600_000;

@@ -13,8 +13,8 @@ use pgherd_postgres::operations::from_repository::recovery_parameters;
 use pgherd_postgres::operations::start::READY_POLL_INTERVAL;
 use pgherd_postgres::process::control::OperationControl;
 use pgherd_postgres::process::error::{OperationError, Outcome, Tried};
-use pgherd_postgres::repository::Repository;
 use pgherd_postgres::repository::copy_plan::CopyPlan;
+use pgherd_postgres::repository::{LONG_LIMIT, Repository};
 use pgherd_postgres::server::control_data::{ControlFile, major_version};
 use pgherd_postgres::server::programs::tail;
 use pgherd_postgres::server::state_dir::write_private;
@@ -138,7 +138,7 @@ impl<'a> RecoveredCopy<'a> {
             dir.join("tablespaces").display()
         ));
         copy.within_space(|| {
-            let restored = repository.run_within(Duration::MAX, command, "restore the backup");
+            let restored = repository.run_within(LONG_LIMIT, command, "restore the backup");
             restored.map_err(|e| {
                 OperationError::Failed(
                     Error::from(e).with_hint("if its files are damaged, run pgherd backup --full"),

@@ -7,16 +7,14 @@ use super::survey::Survey;
 use pgherd_postgres::data_dir::removal::remove_entry;
 use pgherd_postgres::process::control::OperationControl;
 use pgherd_postgres::process::error::Outcome;
-use pgherd_postgres::repository::Repository;
 use pgherd_postgres::repository::archive::History;
 use pgherd_postgres::repository::catalog::{Backup, Catalog};
 use pgherd_postgres::repository::resolve::Contents;
+use pgherd_postgres::repository::{LONG_LIMIT, Repository};
 use pgherd_postgres::server::{Postgres, files};
 use pgherd_postgres::settings::backup::{DEFAULT_RETENTION, Location};
 use pgherd_types::Timeline;
-use std::time::Duration;
 
-const TIMEOUT: Duration = Duration::from_secs(3600);
 const DAY_MS: i64 = 86_400_000;
 
 /// What happens to old backups after a successful one.
@@ -112,7 +110,7 @@ pub(super) fn run(
         command.arg("--repo1-retention-full-type=count");
         command.arg(format!("--repo1-retention-full={}", kept.count().max(1)));
     }
-    repository.run_within(TIMEOUT, command, "expire old backups")?;
+    repository.run_within(LONG_LIMIT, command, "expire old backups")?;
     let remaining = repository.catalog_of(None)?;
     let removed = catalog
         .full_backups()

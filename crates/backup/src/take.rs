@@ -5,13 +5,12 @@ use pgherd_postgres::process::control::OperationControl;
 use pgherd_postgres::process::error::{OperationError, Outcome};
 use pgherd_postgres::repository::catalog::MEMBER;
 use pgherd_postgres::repository::results::RecordedFailure;
-use pgherd_postgres::repository::{Repository, repository_full};
+use pgherd_postgres::repository::{LONG_LIMIT, Repository, repository_full};
 use pgherd_postgres::server::Postgres;
 use pgherd_types::{BackupKind, Error, Timeline, err};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::time::Duration;
 
 /// The last lines of the log have the progress.
 const LOG_TAIL_BYTES: u64 = 4096;
@@ -20,7 +19,7 @@ fn log_path(server: &Postgres) -> PathBuf {
     server.options.backup_dir().join("backup.log")
 }
 
-/// Returns pgBackRest's warnings. The caller must cancel a backup whose [`progress`] has stopped.
+/// Returns pgBackRest's warnings.
 pub fn take(
     server: &Postgres,
     kind: BackupKind,
@@ -37,7 +36,7 @@ pub fn take(
     });
     command.arg("--no-expire-auto");
     command.arg(format!("--annotation={MEMBER}={}", server.options.name));
-    match repository.run_logged(command, "take the backup", &log_path(server), Duration::MAX) {
+    match repository.run_logged(command, "take the backup", &log_path(server), LONG_LIMIT) {
         Err(OperationError::Failed(cause)) if repository.is_full() => {
             expire::remove_unfinished(&repository)?;
             return Err(Error::join(&[repository_full(), cause]).into());
@@ -81,17 +80,14 @@ pub fn archive_now(server: &Postgres, control: &OperationControl) -> Outcome<()>
     repository.run(command, "archive the current WAL").map(drop)
 }
 
-/// The size of the running backup's log, and the percentage of the files that it has copied.
-pub fn progress(server: &Postgres) -> (u64, Option<u8>) {
-    let read = || {
-        let file = File::open(log_path(server)).ok()?;
-        let size = file.metadata().ok()?.len();
-        let from = size.saturating_sub(LOG_TAIL_BYTES);
-        let mut tail = vec![0; (size - from) as usize];
-        file.read_exact_at(&mut tail, from).ok()?;
-        Some((size, percentage(&String::from_utf8_lossy(&tail))))
-    };
-    read().unwrap_or((0, None))
+/// The percentage of the files that the running backup has copied.
+pub fn progress(server: &Postgres) -> Option<u8> {
+    let file = File::open(log_path(server)).ok()?;
+    let size = file.metadata().ok()?.len();
+    let from = size.saturating_sub(LOG_TAIL_BYTES);
+    let mut tail = vec![0; (size - from) as usize];
+    file.read_exact_at(&mut tail, from).ok()?;
+    percentage(&String::from_utf8_lossy(&tail))
 }
 
 /// A line ends with `(768KB, 3.41%) checksum …`.

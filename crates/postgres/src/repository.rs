@@ -25,6 +25,7 @@ use crate::process::error::{Outcome, Tried};
 use crate::server::control_data::major_version;
 use crate::server::session::own_address;
 use crate::server::state_dir::{make_parents, private_temp_dir, set_owner, write_private};
+use crate::server::time_limit::TimeLimit;
 use crate::server::{Postgres, files, session_defaults};
 use crate::settings::backup::{PROGRAM, RepositoryOptions, UNARCHIVED};
 use crate::settings::options::PostgresOptions;
@@ -42,8 +43,13 @@ use std::process::Command;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// The limit for a command that transfers at most one WAL segment, or lists the repository.
-pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(120);
+/// Fixed, because other agents wait this long for the [`PushLock`].
+const PUSH_TIMEOUT: Duration = Duration::from_secs(120);
+/// For a command that fetches one file, or lists the repository.
+const SHORT_LIMIT: TimeLimit<'_> = TimeLimit::without_progress(Duration::from_secs(120));
+/// For a command that processes whole backups. It may be idle during a checkpoint.
+pub const LONG_LIMIT: TimeLimit<'_> = TimeLimit::without_progress(Duration::from_secs(3600));
+
 pub fn repository_full() -> Error {
     err!(
         "the backup repository has no free space",
@@ -205,16 +211,21 @@ impl<'a> Repository<'a> {
 
     /// Runs a short command, and returns its output. `what` completes "could not …".
     pub fn run(&self, command: Command, what: &str) -> Outcome<String> {
-        self.run_within(SHORT_TIMEOUT, command, what)
+        self.run_within(SHORT_LIMIT, command, what)
     }
 
     /// The output is kept in memory, because the disk may be full.
-    pub fn run_within(&self, timeout: Duration, command: Command, what: &str) -> Outcome<String> {
+    pub fn run_within(
+        &self,
+        limit: TimeLimit<'_>,
+        command: Command,
+        what: &str,
+    ) -> Outcome<String> {
         let memory = memfd_create(PROGRAM, MemfdFlags::CLOEXEC)
             .map_err(Error::new)
             .tried(|| what.to_owned())?;
         let log = format!("/proc/self/fd/{}", memory.as_raw_fd());
-        self.run_logged(command, what, log.as_ref(), timeout)
+        self.run_logged(command, what, log.as_ref(), limit)
     }
 
     pub fn run_logged(
@@ -222,11 +233,11 @@ impl<'a> Repository<'a> {
         command: Command,
         what: &str,
         log: &Path,
-        timeout: Duration,
+        limit: TimeLimit<'_>,
     ) -> Outcome<String> {
         let context = format!("could not {what} (repository {})", self.options.location);
         let ran =
-            (self.postgres).run_within(timeout, PROGRAM, command, log, self.control, |_| Ok(()));
+            (self.postgres).run_within(limit, PROGRAM, command, log, self.control, |_| Ok(()));
         let ended = ran.map_err(|e| e.with_context(&context))?;
         let output = self.parse(&ended.stderr);
         match ended.success {
@@ -257,8 +268,12 @@ impl<'a> Repository<'a> {
                 "--reset-pg1-path",
             ])
             .arg(file);
-        self.run(command, &format!("archive {}", file.display()))
-            .map(drop)
+        self.run_within(
+            PUSH_TIMEOUT.into(),
+            command,
+            &format!("archive {}", file.display()),
+        )
+        .map(drop)
     }
 
     /// Copies a saved or an archived file. pgBackRest selects the archive by the control file in

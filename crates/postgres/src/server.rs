@@ -33,6 +33,7 @@ pub mod session_defaults;
 pub(crate) mod settings_mark;
 pub(crate) mod standby_names;
 pub mod state_dir;
+pub mod time_limit;
 
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::closed::StartBlock;

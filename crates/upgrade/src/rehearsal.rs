@@ -197,10 +197,7 @@ fn run_psql(
     );
     let pg_ctl = |action: &[&str]| {
         tools.require(version, "pg_ctl", |it| {
-            _ = it
-                .args(["--silent", "--timeout=600", "--pgdata"])
-                .arg(dir)
-                .args(action)
+            _ = it.args(["--silent", "--pgdata"]).arg(dir).args(action)
         })
     };
     pg_ctl(&["start", "--options", &options])?;

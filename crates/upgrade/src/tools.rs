@@ -14,6 +14,7 @@ use pgherd_postgres::server::programs::ProgramOutput;
 use pgherd_postgres::server::session::own_address;
 use pgherd_postgres::server::session_defaults::{as_options, of_tools};
 use pgherd_postgres::server::state_dir::{private_temp_dir, write_private};
+use pgherd_postgres::server::time_limit::TimeLimit;
 use pgherd_postgres::settings::libraries::ALLOWED_PLUGINS;
 use pgherd_process::start_ticks;
 use pgherd_sql_client::connection::{Address, default_socket_directory};
@@ -25,8 +26,11 @@ use std::process::Command;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// A schema with very many relations takes hours.
-const TIMEOUT: Duration = Duration::from_secs(12 * 3600);
+/// A client is idle while the server runs its statement, which can take hours for one table.
+const STALL_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
+/// By default `pg_ctl`, which `pg_upgrade` runs too, abandons a start or a shutdown after 60 s. It
+/// cannot measure their progress.
+const PG_CTL_TIMEOUT_S: &str = "3600";
 /// The private servers listen only on a socket in a directory of their own.
 pub(super) const PORT: &str = "50432";
 /// An error quotes at most this many lines of `pg_upgrade`'s reports.
@@ -56,6 +60,7 @@ impl Tools<'_> {
         {
             command.env_remove(name);
         }
+        command.env("PGCTLTIMEOUT", PG_CTL_TIMEOUT_S);
         configure(command.current_dir(&work));
         let note = |pid| {
             let process = i32::try_from(pid)
@@ -64,7 +69,7 @@ impl Tools<'_> {
             Record::update(self.server, |record| record.process = process)
         };
         options.run_within(
-            TIMEOUT,
+            TimeLimit::without_progress(STALL_TIMEOUT),
             tool,
             command,
             &work.join(format!("{tool}.log")),

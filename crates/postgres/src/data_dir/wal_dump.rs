@@ -2,13 +2,14 @@
 
 use crate::data_dir::wal_files::WalFiles;
 use crate::server::programs::ProgramOutput;
+use crate::server::time_limit::TimeLimit;
 use crate::settings::options::PostgresOptions;
 use pgherd_types::{Lsn, Result, Timeline};
 use std::process::Command;
 use std::time::Duration;
 
 /// `pg_waldump` reads a few segments of up to 1 GB each.
-const WALDUMP_TIMEOUT: Duration = Duration::from_secs(600);
+const WALDUMP_LIMIT: TimeLimit<'_> = TimeLimit::without_progress(Duration::from_secs(600));
 
 /// Reads the WAL between two positions. The files must exist, because `pg_waldump` waits for
 /// several seconds for a missing one.
@@ -31,5 +32,5 @@ pub(crate) fn standby_records(
         let last = Lsn(to.0.saturating_sub(1)).max(from);
         c.args([from, last].map(|position| files.name(timeline, files.number_at(position))));
     };
-    Ok(options.run_short("pg_waldump", arguments, WALDUMP_TIMEOUT)?)
+    Ok(options.run_short("pg_waldump", arguments, WALDUMP_LIMIT)?)
 }

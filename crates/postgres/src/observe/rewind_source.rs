@@ -11,14 +11,13 @@ use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use crate::server::control_data::major_version;
+use crate::server::time_limit::TimeLimit;
 use pgherd_state_file::names;
 use pgherd_types::{SystemId, Timeline, Upstream, bail, err};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 const SOURCE_QUERY_TIMEOUT: Duration = Duration::from_secs(20);
-/// A checkpoint of a large busy server takes minutes.
-const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(900);
 /// A new leader runs a checkpoint itself. pgherd waits this long for a small one.
 const OWN_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
 const SOURCE_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -147,8 +146,9 @@ impl<'a> Source<'a> {
             }
             if state.may_checkpoint && !has_run_checkpoint {
                 log::info!("requesting a checkpoint on {} before the rewind", self.name);
+                // Its progress is not visible from here, so it may run as long as the source responds.
                 self.watched(control, |control| {
-                    self.psql("CHECKPOINT", CHECKPOINT_TIMEOUT, control)
+                    self.psql("CHECKPOINT", TimeLimit::default(), control)
                 })?;
                 has_run_checkpoint = true;
             } else if started_at.elapsed() >= OWN_CHECKPOINT_TIMEOUT {
@@ -223,7 +223,7 @@ impl<'a> Source<'a> {
     pub fn psql(
         &self,
         text: &str,
-        timeout: Duration,
+        limit: impl Into<TimeLimit<'static>>,
         control: &OperationControl,
     ) -> Outcome<String> {
         let options = &self.server.options;
@@ -249,7 +249,7 @@ impl<'a> Source<'a> {
             .state
             .path()
             .join(names::SOURCE_LOG.with(self.purpose));
-        let output = options.run_within(timeout, "psql", command, &log, control, |_| Ok(()));
+        let output = options.run_within(limit.into(), "psql", command, &log, control, |_| Ok(()));
         let output = match output {
             Err(OperationError::Failed(cause)) => {
                 Err(err!("could not query {}", self.name, source = cause).into())

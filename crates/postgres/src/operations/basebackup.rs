@@ -6,12 +6,14 @@ use crate::observe::source_watch::unless_source_hangs;
 use crate::process::control::OperationControl;
 use crate::process::error::Outcome;
 use crate::server::Postgres;
+use crate::server::time_limit::TimeLimit;
 use crate::settings::options::argument;
 use pgherd_state_file::names;
 use pgherd_types::{Progress, Upstream, bail, log_warning};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// The reason for options about the connection.
 const SOURCE: &str = "pgherd selects the source member and connects with the credentials in \
@@ -43,12 +45,14 @@ const FORBIDDEN: [(&str, &str); 14] = [
     ("username", SOURCE),
     ("password", SOURCE),
 ];
+/// Applies once the transfer has begun. The checkpoint before it may be spread over hours.
+const TRANSFER_LIMIT: TimeLimit<'_> = TimeLimit::without_progress(Duration::from_secs(900));
 /// The end of the output is sufficient to read the progress.
 const TAIL_BYTES: u64 = 400;
 
 impl Postgres {
-    /// The progress of the running base backup or rewind; `None` if none is running or it reports
-    /// no progress.
+    /// The progress of the running base backup, rewind or step of a cluster operation; `None` if
+    /// none is running or it reports no progress.
     pub fn progress(&self) -> Option<Progress> {
         let log = self.data_copy.progress_log.lock().clone()?;
         let file = File::open(log).ok()?;
@@ -104,8 +108,10 @@ pub(crate) fn copy(
     let log = server.state.path().join(names::BASEBACKUP_LOG);
     server.set_copying(Some(log.clone()));
     let note = |pid| operation_marker::note(server, "clone", Some(pid));
+    let awaits_source = || server.progress().is_none_or(|it| it.done_bytes == 0);
+    let limit = TRANSFER_LIMIT.except_while(&awaits_source);
     let output = unless_source_hangs(server, from, control, |control| {
-        settings.run_long("pg_basebackup", command, &log, control, note)
+        settings.run_within(limit, "pg_basebackup", command, &log, control, note)
     });
     server.set_copying(None);
     drop(login);

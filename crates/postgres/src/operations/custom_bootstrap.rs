@@ -13,6 +13,7 @@ use crate::process::error::{Outcome, Tried};
 use crate::server::control_data::major_version;
 use crate::server::session::{identifier, literal};
 use crate::server::state_dir::write_private;
+use crate::server::time_limit::TimeLimit;
 use crate::server::{Postgres, files, session_defaults};
 use crate::settings::bootstrap_method::BootstrapMethod;
 use pgherd_sql_client::credentials::Credentials;
@@ -23,8 +24,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// The server runs only one statement in single-user mode.
-const SINGLE_USER_TIMEOUT: Duration = Duration::from_secs(60);
+/// The server runs only one statement in single-user mode, but may need crash recovery first.
+const SINGLE_USER_LIMIT: TimeLimit<'_> = TimeLimit::without_progress(Duration::from_secs(60));
 
 /// Creates a complete, stopped cluster in the staging directory, and a temporary role to connect
 /// with.
@@ -119,7 +120,7 @@ pub(crate) fn temporary_superuser(server: &Postgres, dir: &Path) -> Outcome<Firs
         server
             .options
             .for_directory(dir)
-            .run_short("postgres", arguments, SINGLE_USER_TIMEOUT);
+            .run_short("postgres", arguments, SINGLE_USER_LIMIT);
     let _ = files::remove(&file);
     let output = output?;
     if !output.success {

@@ -8,14 +8,12 @@ use crate::process::error::{OperationError, Outcome};
 use crate::server::archive_status::ready;
 use crate::server::control_data::{ControlFile, major_version};
 use crate::server::file_modes::write_server_file;
+use crate::server::time_limit::TimeLimit;
 use crate::server::{Postgres, files};
 use pgherd_types::{Error, Timeline, bail, log_error};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-/// Timeout for one file.
-const FILE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Timeout for all files together.
-const ALL_FILES_TIMEOUT: Duration = Duration::from_secs(1800);
+const FILE_LIMIT: TimeLimit<'_> = TimeLimit::for_wal_segment(Duration::from_secs(120));
 /// After this many failures in a row pgherd assumes that the archive does not work.
 const FAILURES_MAX: u32 = 3;
 /// The first version with `archive_library`.
@@ -86,7 +84,7 @@ pub(crate) fn archive_last(server: &Postgres, control: &OperationControl) -> Out
     let (dir, run_as) = (&server.options.data_dir, server.options.run_as);
     let mark = dir.join(format!("pg_wal/archive_status/{last}.ready"));
     let archived = write_server_file(dir, &mark, "", run_as)
-        .and_then(|()| archive_one(server, &command, &last, FILE_TIMEOUT, control));
+        .and_then(|()| archive_one(server, &command, &last, control));
     files::remove(&mark)?;
     match archived {
         Err(OperationError::Failed(cause)) => {
@@ -132,16 +130,14 @@ fn archive_all(
     files: &[String],
     control: &OperationControl,
 ) -> Outcome<Report> {
-    let started_at = Instant::now();
     let mut report = Report::default();
     let mut failures_in_a_row = 0;
     for (index, file) in files.iter().enumerate() {
-        let time_left = ALL_FILES_TIMEOUT.saturating_sub(started_at.elapsed());
-        if failures_in_a_row >= FAILURES_MAX || time_left.is_zero() {
+        if failures_in_a_row >= FAILURES_MAX {
             report.left = count(&files[index..]);
             break;
         }
-        match archive_one(server, command, file, time_left.min(FILE_TIMEOUT), control) {
+        match archive_one(server, command, file, control) {
             Ok(()) => {
                 report.archived += 1;
                 failures_in_a_row = 0;
@@ -160,7 +156,6 @@ fn archive_one(
     server: &Postgres,
     command: &str,
     file: &str,
-    timeout: Duration,
     control: &OperationControl,
 ) -> Outcome<()> {
     let output = shell::run(
@@ -168,7 +163,7 @@ fn archive_one(
         command,
         &format!("pg_wal/{file}"),
         file,
-        timeout,
+        FILE_LIMIT,
         control,
     )?;
     if !output.success {
@@ -258,14 +253,7 @@ mod tests {
         fs::write(status.join("000000010000000000000002.ready"), "").unwrap();
         let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
         for file in ["000000010000000000000002", "000000010000000000000003"] {
-            archive_one(
-                &server,
-                "test %f != x",
-                file,
-                FILE_TIMEOUT,
-                &OperationControl::new(None),
-            )
-            .unwrap();
+            archive_one(&server, "test %f != x", file, &OperationControl::new(None)).unwrap();
             assert!(
                 status.join(format!("{file}.done")).exists()
                     && !status.join(format!("{file}.ready")).exists()

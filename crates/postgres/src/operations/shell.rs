@@ -7,6 +7,7 @@ use crate::process::control::OperationControl;
 use crate::process::error::Outcome;
 use crate::server::Postgres;
 use crate::server::programs::ProgramOutput;
+use crate::server::time_limit::TimeLimit;
 use pgherd_state_file::names;
 use pgherd_types::bail;
 use std::path::Path;
@@ -46,14 +47,14 @@ pub(crate) fn run(
     command: &str,
     path: &str,
     file: &str,
-    timeout: Duration,
+    limit: TimeLimit<'_>,
     control: &OperationControl,
 ) -> Outcome<ProgramOutput> {
     let shell = self::command(server, command, path, file);
     let log = server.state.path().join(names::REWIND_COMMAND_LOG);
     server
         .options
-        .run_within(timeout, "sh", shell, &log, control, |pid| {
+        .run_within(limit, "sh", shell, &log, control, |pid| {
             crate::data_dir::rewind_marker::note(server, pid)
         })
 }

@@ -238,7 +238,8 @@ impl<'a> WalFile<'a> {
         let log = server.state.path().join(names::TIMELINE_PROBE_LOG);
         let control = OperationControl::new(None);
         let ran =
-            (server.options).run_within(FILE_TIMEOUT, "sh", shell, &log, &control, |_| Ok(()));
+            (server.options)
+                .run_within(FILE_TIMEOUT.into(), "sh", shell, &log, &control, |_| Ok(()));
         let probe = server.options.data_dir.join(PROBE_FILE);
         let was_restored = files::entry_exists(&probe)?;
         remove_entry(&probe)?;

@@ -11,6 +11,7 @@ use crate::process::error::{Outcome, Tried};
 use crate::server::control_data::major_version;
 use crate::server::entries::{UPGRADE_MARKER, is_wal};
 use crate::server::file_modes::write_server_file;
+use crate::server::time_limit::TimeLimit;
 use crate::server::{Postgres, files};
 use pgherd_state_file::names;
 use pgherd_types::{SystemId, bail};
@@ -18,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::time::Duration;
 
-const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
+const PROBE_LIMIT: TimeLimit<'_> = TimeLimit::for_wal_segment(Duration::from_secs(60));
 const PROBE_FILE: &str = "pg_wal/.pgherd.probe";
 const PROBES_MAX: usize = 4;
 
@@ -142,7 +143,7 @@ fn system_in_archive(
     let shell = shell::command(server, command, PROBE_FILE, segment);
     let ran = server
         .options
-        .run_within(PROBE_TIMEOUT, "sh", shell, log, control, |_| Ok(()));
+        .run_within(PROBE_LIMIT, "sh", shell, log, control, |_| Ok(()));
     let found = ran.and_then(|_| system_id_in(&probe));
     let _ = remove_entry(&probe);
     let found = found.map_err(|e| e.with_context("could not test restore_command"))?;

@@ -3,7 +3,7 @@
 //! In a directory, pgBackRest writes a file under a fixed temporary name. Two writers use different
 //! salts for the encryption, so a mix of their output is unreadable. Object stores upload atomically.
 
-use super::{Repository, SHORT_TIMEOUT};
+use super::{PUSH_TIMEOUT, Repository};
 use crate::process::error::Outcome;
 use crate::server::files;
 use std::fs::{File, TryLockError};
@@ -29,7 +29,7 @@ impl PushLock {
         let Ok(file) = File::options().create(true).append(true).open(&path) else {
             return Ok(None);
         };
-        let deadline = Instant::now() + SHORT_TIMEOUT;
+        let deadline = Instant::now() + PUSH_TIMEOUT;
         while matches!(file.try_lock(), Err(TryLockError::WouldBlock)) && Instant::now() < deadline
         {
             repository.control.check_cancelled()?;

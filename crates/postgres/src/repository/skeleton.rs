@@ -5,12 +5,13 @@
 
 use super::Repository;
 use crate::process::error::Outcome;
+use crate::server::time_limit::TimeLimit;
 use std::path::PathBuf;
 use std::time::Duration;
 use tempfile::TempDir;
 
 /// A sparse file is created for every relation.
-const TIMEOUT: Duration = Duration::from_secs(900);
+const LIMIT: TimeLimit<'_> = TimeLimit::without_progress(Duration::from_secs(900));
 
 /// The files are removed when this value is dropped.
 pub(crate) struct Skeleton(TempDir);
@@ -34,7 +35,7 @@ impl Skeleton {
             "--tablespace-map-all={}",
             skeleton.0.path().join("tablespaces").display()
         ));
-        repository.run_within(TIMEOUT, command, &format!("read the backup {label}"))?;
+        repository.run_within(LIMIT, command, &format!("read the backup {label}"))?;
         Ok(skeleton)
     }
 

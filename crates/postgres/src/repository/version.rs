@@ -22,7 +22,11 @@ const REMOTE_BACKUP_SINCE: &str = "2.55";
 /// Fails if pgBackRest is missing, or too old for this repository and major version.
 pub fn require_support(repository: &RepositoryOptions, major: u32) -> Outcome<()> {
     super::require_pgbackrest()?;
-    let output = run_piped(PROGRAM, Command::new(PROGRAM).arg("version"), TIMEOUT)?;
+    let output = run_piped(
+        PROGRAM,
+        Command::new(PROGRAM).arg("version"),
+        TIMEOUT.into(),
+    )?;
     let installed = output.stdout.split_whitespace().last().unwrap_or_default();
     let of_server = SUPPORTED_SINCE.iter().rfind(|(since, _)| *since <= major);
     let of_server = of_server.map(|(_, needed)| (format!("PostgreSQL {major}"), *needed));

@@ -1,9 +1,10 @@
-//! Runs PostgreSQL's binaries as the server's user, with a deadline.
+//! Runs PostgreSQL's binaries as the server's user, with a time limit.
 
 use crate::process::control::OperationControl;
 use crate::process::environment;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::redaction::without_values;
+use crate::server::time_limit::TimeLimit;
 use crate::settings::options::PostgresOptions;
 use pgherd_process::{PidFd, descendants};
 use pgherd_types::{Error, bail};
@@ -13,11 +14,11 @@ use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// An error quotes at most this much of a command's output.
 const QUOTED_BYTES: usize = 1000;
-/// How often a waiting operation checks whether it was cancelled.
+/// How often a waiting operation checks whether it was cancelled or has exceeded its limit.
 const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The result of a command that has exited.
@@ -97,17 +98,17 @@ impl PostgresOptions {
         parse_major_version(&output.ok()?.stdout)
     }
 
-    /// Runs a short command and returns its output.
+    /// Runs a command that cannot be cancelled, and returns its output.
     pub fn run_short(
         &self,
         tool: &str,
         configure: impl FnOnce(&mut Command),
-        timeout: Duration,
+        limit: impl Into<TimeLimit<'static>>,
     ) -> Outcome<ProgramOutput> {
         let mut command = self.command(tool);
         command.env("LANG", "C").env("LC_ALL", "C");
         configure(&mut command);
-        run_piped(tool, &mut command, timeout)
+        run_piped(tool, &mut command, limit.into())
     }
 
     /// Runs a long command until it exits or the operation is cancelled. Its messages go to the
@@ -120,13 +121,13 @@ impl PostgresOptions {
         control: &OperationControl,
         started: impl FnOnce(u32) -> Outcome<()>,
     ) -> Outcome<ProgramOutput> {
-        self.run_within(Duration::MAX, tool, command, log, control, started)
+        self.run_within(TimeLimit::default(), tool, command, log, control, started)
     }
 
-    /// Like `run_long`, but kills the command after `timeout`.
+    /// Like `run_long`, but kills the command when it exceeds `limit`.
     pub fn run_within(
         &self,
-        timeout: Duration,
+        limit: TimeLimit<'_>,
         tool: &str,
         mut command: Command,
         log: &Path,
@@ -145,7 +146,7 @@ impl PostgresOptions {
         if recorded.is_err() {
             control.cancel();
         }
-        let ended = wait_or_kill(&mut child, timeout, Some(control));
+        let ended = wait_or_kill(tool, &mut child, limit, Some(control));
         recorded?;
         let stderr = fs::read(log)
             .map(|b| String::from_utf8_lossy(&b).into_owned())
@@ -162,7 +163,7 @@ impl PostgresOptions {
 pub(crate) fn run_piped(
     tool: &str,
     command: &mut Command,
-    timeout: Duration,
+    limit: TimeLimit<'_>,
 ) -> Outcome<ProgramOutput> {
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command
@@ -170,7 +171,7 @@ pub(crate) fn run_piped(
         .tried(|| format!("run {tool} (check postgresql.bin_dir)"))?;
     let stdout = read_in_background(child.stdout.take());
     let stderr = read_in_background(child.stderr.take());
-    let ended = wait_or_kill(&mut child, timeout, None);
+    let ended = wait_or_kill(tool, &mut child, limit, None);
     let stdout = stdout.join().unwrap_or_default();
     let stderr = stderr.join().unwrap_or_default();
     Ok(ProgramOutput {
@@ -221,21 +222,18 @@ fn read_in_background(
 }
 
 fn wait_or_kill(
+    tool: &str,
     child: &mut Child,
-    timeout: Duration,
+    limit: TimeLimit<'_>,
     control: Option<&OperationControl>,
 ) -> Outcome<std::process::ExitStatus> {
-    let process = PidFd::open(i32::try_from(child.id()).unwrap_or(-1))
+    let pid = i32::try_from(child.id()).unwrap_or(-1);
+    let process = PidFd::open(pid)
         .map_err(Error::new)
         .tried(|| "monitor a child process".to_owned())?;
-    let started_at = Instant::now();
+    let mut check_limit = limit.watch(pid);
     loop {
-        let step = if control.is_some() {
-            CANCEL_POLL_INTERVAL
-        } else {
-            timeout
-        };
-        if process.wait(step) {
+        if process.wait(CANCEL_POLL_INTERVAL) {
             let status = child
                 .wait()
                 .tried(|| "wait for a child process".to_owned())?;
@@ -250,12 +248,9 @@ fn wait_or_kill(
             kill_with_children(child, &process);
             return Err(OperationError::Cancelled);
         }
-        if started_at.elapsed() >= timeout {
+        if let Err(exceeded) = check_limit() {
             kill_with_children(child, &process);
-            bail!(
-                "the command timed out after {} s and was killed",
-                timeout.as_secs()
-            );
+            bail!("the command {tool} {exceeded} and was killed");
         }
     }
 }
@@ -293,6 +288,45 @@ pub fn parse_major_version(output: &str) -> Option<u32> {
 mod tests {
     use super::*;
     use std::ffi::OsStr;
+
+    const LIMIT: Duration = Duration::from_secs(2);
+    /// A child of the shell writes for twice the limit.
+    const WRITES_SLOWLY: &str = "(for i in $(seq 40); do printf '%9000s' x; sleep 0.1; done); true";
+
+    fn run(script: &str, limit: TimeLimit<'_>) -> Result<bool, String> {
+        let output = run_piped("sh", Command::new("sh").args(["-c", script]), limit);
+        output.map(|it| it.success).map_err(|it| it.to_string())
+    }
+
+    #[test]
+    fn a_command_that_advances_outlasts_its_limit() {
+        assert_eq!(
+            run(WRITES_SLOWLY, TimeLimit::without_progress(LIMIT)),
+            Ok(true)
+        );
+    }
+
+    #[test]
+    fn a_command_that_stalls_is_killed() {
+        assert_eq!(
+            run("sleep 600; true", TimeLimit::without_progress(LIMIT)).unwrap_err(),
+            "the command sh made no progress for 2 s and was killed"
+        );
+    }
+
+    #[test]
+    fn a_command_that_waits_for_another_host_is_not_stalled() {
+        let limit = TimeLimit::without_progress(LIMIT).except_while(&|| true);
+        assert_eq!(run("sleep 3", limit), Ok(true));
+    }
+
+    #[test]
+    fn a_fixed_limit_ignores_progress() {
+        assert_eq!(
+            run(WRITES_SLOWLY, LIMIT.into()).unwrap_err(),
+            "the command sh timed out after 2 s and was killed"
+        );
+    }
 
     #[test]
     fn only_messages_are_in_english() {

@@ -1,0 +1,71 @@
+//! When a command is killed: after a fixed time, or after a time without progress.
+
+use pgherd_process::{WorkTimer, descendants};
+use pgherd_types::{Result, bail};
+use std::time::{Duration, Instant};
+
+/// The default is no limit.
+#[derive(Copy, Clone, Default)]
+pub struct TimeLimit<'a> {
+    total: Option<Duration>,
+    without_progress: Option<Duration>,
+    is_waiting: Option<&'a (dyn Fn() -> bool + Sync)>,
+}
+
+/// A fixed time, for a command whose work does not grow with the database.
+impl From<Duration> for TimeLimit<'_> {
+    fn from(total: Duration) -> Self {
+        Self {
+            total: Some(total),
+            ..Self::default()
+        }
+    }
+}
+
+impl<'a> TimeLimit<'a> {
+    /// Progress is the work of the command and its descendants, as [`WorkTimer`] measures it.
+    pub const fn without_progress(limit: Duration) -> Self {
+        Self {
+            total: None,
+            without_progress: Some(limit),
+            is_waiting: None,
+        }
+    }
+
+    /// For a user's command that transfers one WAL segment. Such a command may retry forever, which
+    /// looks like progress, so it also gets a total limit. That suffices for the largest segment,
+    /// 1 GB, at 5 Mbit/s.
+    pub const fn for_wal_segment(without_progress: Duration) -> Self {
+        Self {
+            total: Some(Duration::from_secs(1800)),
+            ..Self::without_progress(without_progress)
+        }
+    }
+
+    /// While `is_waiting` holds, the command waits for the work of another host and is not stalled.
+    pub fn except_while(self, is_waiting: &'a (dyn Fn() -> bool + Sync)) -> Self {
+        Self {
+            is_waiting: Some(is_waiting),
+            ..self
+        }
+    }
+
+    /// Returns a check for a command that has just started. Call it repeatedly; it fails once the
+    /// command must be killed.
+    pub(crate) fn watch(self, pid: i32) -> impl FnMut() -> Result<()> + 'a {
+        let (started_at, mut timer) = (Instant::now(), WorkTimer::start());
+        move || {
+            if let Some(total) = self.total.filter(|total| started_at.elapsed() >= *total) {
+                bail!("timed out after {} s", total.as_secs());
+            }
+            if self.is_waiting.is_some_and(|is_waiting| is_waiting()) {
+                timer = WorkTimer::start();
+            } else if let Some(limit) = self.without_progress
+                && timer.is_stalled(limit, || [vec![pid], descendants(pid)].concat())
+            {
+                bail!("made no progress for {} s", limit.as_secs());
+            }
+            Ok(())
+        }
+    }
+}
