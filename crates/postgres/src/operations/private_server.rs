@@ -9,19 +9,21 @@ use crate::server::control_data::ControlFile;
 use crate::server::session::{STATEMENT_TIMEOUT, Session, identifier};
 use crate::server::state_dir::{private_temp_dir, write_private};
 use crate::server::{KILL_TIMEOUT, Postgres, files};
-use pgherd_postmaster::{Alive, Killer, PidFileStatus, alive};
+use pgherd_postmaster::{Alive, Killer, PidFileStatus, alive, server_processes};
+use pgherd_process::WorkTimer;
 use pgherd_sql_client::connection::Address;
 use pgherd_sql_client::credentials::Credentials;
 use pgherd_state_file::names;
 use pgherd_types::{bail, log_error};
 use rustix::process::Signal;
+use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 
-/// The start without recovery, and the shutdown, take only a moment.
-const START_STOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the start or the shutdown may make no progress.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest path of a Unix socket.
 const SOCKET_PATH_MAX: usize = 107;
 
@@ -65,14 +67,11 @@ impl<'a> PrivateServer<'a> {
         let hba: String = roles.iter().map(line).collect();
         let (private, spawned) = Self::spawn(server, dir, &hba, overrides)?;
         let accepts_connections = [PidFileStatus::Ready, PidFileStatus::Standby];
-        wait_for(
-            server,
-            dir,
-            &spawned,
-            &accepts_connections,
-            Some(START_STOP_TIMEOUT),
-            || control.check_cancelled(),
-        )?;
+        let timer = RefCell::new(WorkTimer::start());
+        wait_for(server, dir, &spawned, &accepts_connections, None, || {
+            control.check_cancelled()?;
+            private.require_progress("start", &mut timer.borrow_mut())
+        })?;
         Ok(private)
     }
 
@@ -156,13 +155,22 @@ impl<'a> PrivateServer<'a> {
 
     /// Shuts the server down cleanly.
     pub fn stop(self) -> Outcome<()> {
-        let started_at = Instant::now();
+        let mut timer = WorkTimer::start();
         Killer::new(&self.dir).signal_postmaster(Signal::INT);
         while alive(&self.dir) != Alive::Nothing {
-            if started_at.elapsed() > START_STOP_TIMEOUT {
-                bail!("could not stop the new cluster");
-            }
+            self.require_progress("stop", &mut timer)?;
             std::thread::sleep(READY_POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    fn require_progress(&self, action: &str, timer: &mut WorkTimer) -> Outcome<()> {
+        if timer.is_stalled(STALL_TIMEOUT, || server_processes(&self.dir)) {
+            bail!(
+                "could not {action} the new cluster: PostgreSQL made no progress for {} s",
+                STALL_TIMEOUT.as_secs(),
+                hint = "see the server log, and check the disk"
+            );
         }
         Ok(())
     }
