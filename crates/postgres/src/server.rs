@@ -21,6 +21,7 @@ pub(crate) mod known_drift;
 pub(crate) mod known_keywords;
 pub(crate) mod known_wal_end;
 pub(crate) mod log_files;
+mod long_statement;
 pub(crate) mod managed_slots;
 pub(crate) mod monitoring;
 pub(crate) mod next_start;

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `parameters` has those that the control file records, so that `pg_upgrade` changes none of them,
 /// and those that keep the WAL of the old primary.
@@ -265,12 +265,14 @@ impl Catalog {
     }
 }
 
-pub(super) async fn connect(
-    server: &Postgres,
-    database: &str,
-    timeout: Duration,
-) -> Result<Session, SqlError> {
-    Session::open_in(database, &server.current(), &own_address(server), timeout).await
+pub(super) async fn connect(server: &Postgres, database: &str) -> Result<Session, SqlError> {
+    Session::open_in(
+        database,
+        &server.current(),
+        &own_address(server),
+        STALL_TIMEOUT,
+    )
+    .await
 }
 
 /// The statement must return one JSON value.
@@ -280,8 +282,11 @@ pub(super) async fn query<T: serde::de::DeserializeOwned>(
     statement: &str,
 ) -> Outcome<T> {
     let what = || format!("query the database {database}");
-    let session = connect(server, database, TIMEOUT).await.tried(what)?;
-    let rows = session.rows(statement, TIMEOUT).await.tried(what)?;
+    let session = connect(server, database).await.tried(what)?;
+    let rows = session
+        .rows_unless_stalled(statement, STALL_TIMEOUT)
+        .await
+        .tried(what)?;
     let text = rows.first().and_then(|row| row.get(0));
     serde_json::from_str(text.ok_or_else(|| err!("a catalog query returned no row"))?).tried(what)
 }

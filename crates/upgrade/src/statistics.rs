@@ -11,14 +11,12 @@ use pgherd_postgres::process::error::{OperationError, Outcome, Tried};
 use pgherd_postgres::server::Postgres;
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Error, err};
-use std::time::Duration;
 
 /// From this version on, `pg_upgrade` keeps the column statistics, which the first stages of
 /// `--analyze-in-stages` would replace with worse ones.
 const KEPT_SINCE: u32 = 18;
 /// An attempt fails if the server stops, but also if `ANALYZE` crashes it.
 const ATTEMPTS_MAX: u32 = 3;
-const TABLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// A table may stay locked for hours by the application or its migrations.
 const LOCK_TIMEOUT: &str = "lock_timeout=30s";
 const TABLES: &str = "SELECT oid::pg_catalog.regclass FROM pg_catalog.pg_class
@@ -92,15 +90,18 @@ async fn analyze_tables(
     database: &str,
     failures: &mut Vec<Error>,
 ) -> Result<(), SqlError> {
-    let session = catalog::connect(server, database, TABLE_TIMEOUT).await?;
+    let session = catalog::connect(server, database).await?;
     let (name, value) = LOCK_TIMEOUT.split_once('=').unwrap_or_default();
     let rows = session
-        .rows(&format!("SET {name} = '{value}'; {TABLES}"), TABLE_TIMEOUT)
+        .rows_unless_stalled(
+            &format!("SET {name} = '{value}'; {TABLES}"),
+            catalog::STALL_TIMEOUT,
+        )
         .await?;
     // The output of `regclass` is quoted and qualified.
     for table in rows.iter().filter_map(|row| row.get(0)) {
         match session
-            .rows(&format!("ANALYZE {table}"), TABLE_TIMEOUT)
+            .rows_unless_stalled(&format!("ANALYZE {table}"), catalog::STALL_TIMEOUT)
             .await
         {
             Err(cause) if is_permanent(&cause) => failures.push(err!(

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-const TABLE_TIMEOUT: Duration = Duration::from_secs(600);
+const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const ROUNDS_MAX: u32 = 5;
 
@@ -70,7 +70,8 @@ async fn analyze_all(server: &Postgres) -> Result<(), SqlError> {
     let mut result = Ok(());
     for database in watcher.column(DATABASES).await? {
         let work = async {
-            let session = Session::open_in(&database, &options, &address, TABLE_TIMEOUT).await?;
+            let session =
+                Session::open_in(&database, &options, &address, STATEMENT_TIMEOUT).await?;
             let pid = session.column(PREPARE).await?.concat();
             tokio::select! {
                 result = analyze_tables(&session, &database, &promoted_at) => result,
@@ -89,7 +90,7 @@ async fn analyze_tables(
     promoted_at: &str,
 ) -> Result<(), SqlError> {
     let tables = session
-        .rows(&DUE_TABLES.replace("$1", promoted_at), TABLE_TIMEOUT)
+        .rows_unless_stalled(&DUE_TABLES.replace("$1", promoted_at), STALL_TIMEOUT)
         .await?;
     if !tables.is_empty() {
         log::info!(
@@ -101,7 +102,12 @@ async fn analyze_tables(
     // The output of `regclass` is quoted and qualified.
     for table in tables.iter().filter_map(|it| it.get(0)) {
         let statement = format!("ANALYZE (SKIP_LOCKED) {table}");
-        result = result.and(session.rows(&statement, TABLE_TIMEOUT).await.map(drop));
+        result = result.and(
+            session
+                .rows_unless_stalled(&statement, STALL_TIMEOUT)
+                .await
+                .map(drop),
+        );
     }
     result
 }

@@ -188,15 +188,22 @@ impl Session {
         // not respond at all.
         let response = tokio::time::timeout(
             timeout + Duration::from_secs(1),
-            self.0.client.simple_query(text),
+            self.rows_without_limit(text),
         )
         .await;
-        let response = response.map_err(|_| {
+        response.map_err(|_| {
             SqlError::Timeout(format!(
                 "no response to a query within {} s",
                 timeout.as_secs() + 1
             ))
-        })?;
+        })?
+    }
+
+    pub(super) async fn rows_without_limit(
+        &self,
+        text: &str,
+    ) -> Result<Vec<SimpleQueryRow>, SqlError> {
+        let response = self.0.client.simple_query(text).await;
         let messages = response.map_err(|e| SqlError::new("query failed", &e))?;
         let row = |message| match message {
             SimpleQueryMessage::Row(row) => Some(row),
