@@ -4,6 +4,7 @@ pub(crate) mod align;
 pub(crate) mod decoding_start;
 pub(crate) mod demand;
 pub(crate) mod leader;
+mod logical_advance;
 pub(crate) mod slot_files;
 pub(crate) mod snapshots;
 pub mod state_file;

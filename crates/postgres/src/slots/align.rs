@@ -2,6 +2,7 @@
 //! fails, its error is reported for that slot, and the other changes are still applied.
 
 use super::decoding_start::is_in_time;
+use super::logical_advance::{Advance, advance_logical};
 use super::{leader, snapshots};
 use crate::process::error::Outcome;
 use crate::server::Postgres;
@@ -142,12 +143,11 @@ struct Sessions<'a> {
 
 impl Sessions<'_> {
     /// A standby advances its physical slots every `loop_wait`. That takes far less time than
-    /// connecting, so it shares the monitoring connection. A logical slot has a database, and may
-    /// take long.
-    async fn for_advance(&mut self, database: Option<&str>) -> Result<Session, SqlError> {
-        match (database, self.server.monitoring.session()) {
-            (None, Some(monitoring)) => Ok(monitoring),
-            _ => self.of(database).await.cloned(),
+    /// connecting, so it shares the monitoring connection.
+    async fn for_physical_advance(&mut self) -> Result<Session, SqlError> {
+        match self.server.monitoring.session() {
+            Some(monitoring) => Ok(monitoring),
+            None => self.of(None).await.cloned(),
         }
     }
 
@@ -214,9 +214,23 @@ async fn apply_change(
             );
             Ok(())
         }
-        SlotChange::Advance { name, to, database } => {
-            let session = sessions.for_advance(database.as_deref()).await?;
-            slot_queries::advance(&session, name, *to).await?;
+        SlotChange::Advance {
+            name,
+            to,
+            database: None,
+        } => {
+            let session = sessions.for_physical_advance().await?;
+            Ok(slot_queries::advance_physical(&session, name, *to).await?)
+        }
+        SlotChange::Advance {
+            name,
+            to,
+            database: Some(database),
+        } => {
+            let session = sessions.of(Some(database)).await?.clone();
+            if advance_logical(server, session, name, *to).await? == Advance::Continues {
+                sessions.open.remove(database);
+            }
             Ok(())
         }
     }

@@ -9,7 +9,8 @@ use tokio_postgres::SimpleQueryRow;
 
 /// To create a logical slot, the server waits for the end of running transactions.
 pub(crate) const CREATE_TIMEOUT: Duration = Duration::from_secs(10);
-/// To advance a logical slot, the server decodes all WAL up to the new position.
+/// To advance a logical slot, the server decodes all WAL up to the new position. The limit
+/// is then on the time without progress.
 pub(crate) const ADVANCE_TIMEOUT: Duration = Duration::from_secs(25);
 /// The directory of the snapshots for logical decoding, inside the data directory.
 pub(crate) const DIRECTORY: &str = "pg_logical/snapshots";
@@ -127,16 +128,38 @@ pub(crate) async fn create_logical(
     session.rows(&query, CREATE_TIMEOUT).await.map(drop)
 }
 
-/// Advances an inactive slot, but never moves it back. For a logical slot the session must be
-/// connected to its database.
-pub(crate) async fn advance(session: &Session, name: &str, to: Lsn) -> Result<(), SqlError> {
+/// Advances an inactive slot, but never moves it back.
+fn advance_query(name: &str, to: Lsn) -> String {
     let to = literal(&to.to_string());
-    let query = format!(
+    format!(
         "SELECT pg_replication_slot_advance(slot_name, {to}) FROM pg_replication_slots
          WHERE slot_name = {} AND NOT active AND COALESCE(confirmed_flush_lsn, restart_lsn) <= {to}",
         literal(name)
-    );
-    session.rows(&query, ADVANCE_TIMEOUT).await.map(drop)
+    )
+}
+
+pub(crate) async fn advance_physical(
+    session: &Session,
+    name: &str,
+    to: Lsn,
+) -> Result<(), SqlError> {
+    session
+        .rows(&advance_query(name, to), ADVANCE_TIMEOUT)
+        .await
+        .map(drop)
+}
+
+/// The session must be connected to the slot's database, and must not be shared.
+pub(crate) async fn advance_logical(
+    session: &Session,
+    name: &str,
+    to: Lsn,
+) -> Result<(), SqlError> {
+    let query = advance_query(name, to);
+    session
+        .rows_unless_stalled(&query, ADVANCE_TIMEOUT)
+        .await
+        .map(drop)
 }
 
 /// The physical slots that are in use.
