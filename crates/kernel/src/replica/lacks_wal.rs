@@ -6,7 +6,6 @@
 //! requires that the standby has made no progress for 10 s, or for 60 s with a `restore_command`.
 
 use crate::replica::upstream::{self, is_avoided};
-use crate::state::server_history::TimedState;
 use crate::state::update::ViewUpdate;
 use crate::state::upstream::Detour;
 use crate::steps::set_upstream;
@@ -53,7 +52,7 @@ pub fn starting(view: &View, cluster: &Cluster, leader: &Member, now: Instant) -
         cluster,
         leader,
         &(from.host, from.port),
-        view.server.since(TimedState::Starting)? + NO_PROGRESS_WITH_ARCHIVE_TIMEOUT,
+        view.server.start_stalled_since()? + NO_PROGRESS_WITH_ARCHIVE_TIMEOUT,
         now,
     )
 }
@@ -188,5 +187,18 @@ mod tests {
         };
         check(starting(), "Hold", "StartHeldUp");
         check(may_replace(starting()), "Hold", "WalRemoved");
+
+        let is_reinitialized_after_replaying = |bytes| {
+            let (mut view, mut now) = may_replace(starting()).build();
+            let mut case = starting().with_control(|control| control.min_recovery_lsn.0 += bytes);
+            now.mono = now.mono + super::NO_PROGRESS_WITH_ARCHIVE_TIMEOUT;
+            case.postgres.observed_at = now.mono;
+            view.apply(crate::Observation::Postgres(case.postgres.into()), now);
+            let leader = case.cluster.leader_member().unwrap();
+            let verdict = super::starting(&view, &case.cluster, leader, now.mono);
+            verdict.unwrap().update.is_some()
+        };
+        assert!(is_reinitialized_after_replaying(0));
+        assert!(!is_reinitialized_after_replaying(8192));
     }
 }

@@ -3,7 +3,9 @@
 
 use alloc::vec::Vec;
 use core::time::Duration;
-use pgherd_types::{Instant, Lsn, PostgresState, RunningServer, Server, Timeline, WalPadding};
+use pgherd_types::{
+    Instant, Lsn, PostgresState, ProgressTimer, RunningServer, Server, Timeline, WalPadding,
+};
 
 /// The number of crash times retained.
 const CRASHES_KEPT: usize = 8;
@@ -58,6 +60,8 @@ pub struct ServerHistory {
     standby_crashes: Option<(u32, Instant)>,
     copy_began: Option<(Instant, u64)>,
     moved_at: Option<Instant>,
+    /// The minimum recovery point is the only position that a starting standby shows.
+    recovery_point: Option<ProgressTimer<Lsn>>,
     /// The position after which the upstream has no WAL, and when the archive is given up too.
     wal_gap: Option<(Option<Timeline>, Lsn, Instant)>,
     wal_padding: Option<WalPadding>,
@@ -71,6 +75,15 @@ impl ServerHistory {
     pub fn since(&self, condition: TimedState) -> Option<Instant> {
         let (current, since) = self.condition?;
         (current == condition).then_some(since)
+    }
+
+    /// Since when a starting standby has not been seen to replay WAL.
+    pub fn start_stalled_since(&self) -> Option<Instant> {
+        let advanced_at = self.recovery_point.map(|timer| timer.advanced_at());
+        Some(
+            self.since(TimedState::Starting)?
+                .max(advanced_at.unwrap_or_default()),
+        )
     }
 
     /// When a server that is archiving, or has exited since, was first seen archiving.
@@ -177,6 +190,12 @@ impl ServerHistory {
                 .filter(|(_, bytes)| *bytes < progress.done_bytes);
             began.unwrap_or((state.observed_at, progress.done_bytes))
         });
+        if let Some(point) = state.control().map(|control| control.min_recovery_lsn) {
+            let first = ProgressTimer::start(point, Instant::default());
+            self.recovery_point
+                .get_or_insert(first)
+                .observe(point, state.observed_at);
+        }
         let is_standby = state.control().is_none_or(|control| control.standby_signal);
         self.wal_padding = state
             .wal_padding
