@@ -6,7 +6,7 @@ use awc::http::Method;
 use pgherd_api::cluster_operation::ClusterOperationAccepted;
 use pgherd_api_client::{Request, printable};
 use pgherd_clock::boottime;
-use pgherd_types::{Cluster, ClusterOperation, OperationKind, Result, bail, err};
+use pgherd_types::{Cluster, ClusterOperation, OperationKind, ProgressTimer, Result, bail, err};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the command waits for a DCS that does not respond.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The members end every step sooner, unless their agents are down.
-const STEP_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// The members end a stalled step sooner, unless their agents are down.
+const STALL_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns the ID of the operation. A request without a body aborts it.
 pub async fn request(
@@ -71,7 +71,7 @@ pub async fn watch<T>(
     mut report: impl FnMut(&Cluster, &ClusterOperation) -> Result<Option<T>, Stop>,
 ) -> Result<T, Stop> {
     let (mut dcs, mut latest) = (session.dcs(scope).await?, None);
-    let (mut read_at, mut changed) = (boottime(), (None, boottime()));
+    let (mut read_at, mut timer) = (boottime(), ProgressTimer::start(None, boottime()));
     loop {
         // A rotation changes the credentials of the store.
         if let Some(new) = latest.as_ref().unwrap_or(session).reopened()
@@ -92,10 +92,11 @@ pub async fn watch<T>(
                 if let Some(result) = report(&reading.cluster, operation)? {
                     return Ok(result);
                 }
-                if operation.revision != changed.0 {
-                    changed = (operation.revision, read_at);
-                }
-                if read_at.since(changed.1) > STEP_TIMEOUT {
+                timer.observe(
+                    Some((operation.revision, reading.cluster.members_work())),
+                    read_at,
+                );
+                if timer.is_stalled(STALL_TIMEOUT, read_at) {
                     bail!(
                         "the operation has not advanced for a day",
                         hint = "see pgherd list"

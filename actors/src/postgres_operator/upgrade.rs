@@ -111,6 +111,7 @@ impl UpgradeLinks {
         let own = server.clone();
         let mut file = spawn_blocking(move || create_bundle(&own)).await??;
         let (mut buffer, mut remaining) = (Vec::new(), bundle.bundle_bytes);
+        let progress = server.count_progress();
         while remaining > 0 {
             control.check_cancelled()?;
             let chunk = pgherd_clock::timeout(DOWNLOAD_STALL_TIMEOUT, response.next()).await;
@@ -121,6 +122,7 @@ impl UpgradeLinks {
             remaining = remaining
                 .checked_sub(chunk.len() as u64)
                 .ok_or("the bundle is too large")?;
+            progress.add(chunk.len() as u64);
             buffer.extend_from_slice(&chunk);
             if buffer.len() >= WRITE_BUFFER_BYTES || remaining == 0 {
                 let part = std::mem::take(&mut buffer);

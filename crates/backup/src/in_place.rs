@@ -73,7 +73,11 @@ fn save_wal(server: &Postgres, tail: Tail, control: &OperationControl) -> Outcom
         .local
         .iter()
         .filter(|(_, file)| file.starts_with(&archive.files.dir));
-    unsaved.try_for_each(|(name, file)| unarchived_wal::save(server, file, name))
+    let progress = server.count_progress();
+    unsaved.try_for_each(|(name, file)| {
+        progress.add(archive.files.segment);
+        unarchived_wal::save(server, file, name)
+    })
 }
 
 /// Until this has succeeded, the data directory counts as empty.

@@ -40,14 +40,18 @@ mod upgrade_tasks;
 #[cfg(test)]
 mod member_tests;
 #[cfg(test)]
+mod progress_tests;
+#[cfg(test)]
 mod restore_tests;
 #[cfg(test)]
 mod tests;
 
+use crate::state::cluster_operation::RestoreCheck;
+use crate::state::step_progress::OwnWork;
 use crate::steps::reacquire;
 use crate::verdict::Verdict;
 use crate::{LeaderLock, Reason, View};
-use pgherd_types::{Instant, MemberProgress, OperationTask};
+use pgherd_types::{Instant, MemberProgress, Operation, OperationTask, Server};
 use steps::Due;
 
 pub(crate) fn due(view: &View, now: Instant) -> Due {
@@ -94,5 +98,40 @@ fn has_read_own_write(view: &View, key: &str) -> bool {
 /// This member's acknowledgement.
 pub(crate) fn progress(view: &View, now: Instant) -> Option<MemberProgress> {
     let operation = view.cluster.get()?.operation.as_ref()?;
-    steps::of(operation).progress(view, operation.id, now)
+    let progress = steps::of(operation).progress(view, operation.id, now)?;
+    Some(MemberProgress {
+        advanced_s: view.cluster_operation.published_progress(),
+        ..progress
+    })
+}
+
+/// The measure of this member's work; `None` unless an operation is active.
+pub(crate) fn own_work(view: &View) -> Option<OwnWork> {
+    let operation = view.cluster.get()?.active_operation()?;
+    let postgres = view.postgres.get()?;
+    let standby = postgres.serving().filter(|server| server.in_recovery);
+    let awaited = steps::of(operation).awaited_position();
+    let runs_step = matches!(
+        view.operation.as_ref().map(|running| &running.operation),
+        Some(Operation::Upgrade(_) | Operation::PointInTime(_))
+    );
+    let active_at = match postgres.server {
+        // Each command of the check has its own limit.
+        _ if view.cluster_operation.restore_check == RestoreCheck::Running => {
+            Some(postgres.observed_at)
+        }
+        // The work of client sessions does not advance the step.
+        Server::Unresponsive(_) => None,
+        _ => postgres.active_at,
+    };
+    Some(OwnWork {
+        replayed: standby
+            .zip(awaited)
+            .map(|(standby, awaited)| standby.replayed.min(awaited)),
+        active_at,
+        done_bytes: postgres
+            .progress
+            .filter(|_| runs_step)
+            .map(|it| it.done_bytes),
+    })
 }

@@ -27,6 +27,7 @@ pub mod requests;
 pub mod server_history;
 pub mod service;
 pub mod standby_lags;
+pub mod step_progress;
 pub mod unreplicated;
 pub mod update;
 pub mod upstream;

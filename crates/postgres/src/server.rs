@@ -9,7 +9,7 @@ pub(crate) mod closed;
 pub(crate) mod config_writers;
 mod configuration;
 pub mod control_data;
-pub(crate) mod data_copy;
+pub mod data_copy;
 pub(crate) mod directives;
 pub mod entries;
 pub(crate) mod failing_slots;

@@ -265,6 +265,10 @@ pub struct MemberProgress {
     /// Restore without a primary: how far this member can recover.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wal_end: Option<(crate::Timeline, Lsn)>,
+    /// How many seconds after the beginning of the step this member's work last advanced. Other
+    /// members only check whether the value changes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub advanced_s: Option<u64>,
 }
 
 /// What a member has completed, in order.
@@ -377,7 +381,23 @@ impl OperationTask {
     }
 }
 
+/// A measure of the progress of all members in the current step of an operation.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct MembersWork {
+    advanced_s: Vec<u64>,
+}
+
 impl Cluster {
+    pub fn members_work(&self) -> MembersWork {
+        let reports = self
+            .members
+            .keys()
+            .filter_map(|name| self.progress_of(name));
+        MembersWork {
+            advanced_s: reports.filter_map(|report| report.advanced_s).collect(),
+        }
+    }
+
     pub fn active_operation(&self) -> Option<&ClusterOperation> {
         self.operation.as_ref().filter(|it| it.is_active())
     }

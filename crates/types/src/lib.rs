@@ -62,7 +62,7 @@ pub use callback::CallbackAction;
 pub use checkpoint::CheckpointProgress;
 pub use cluster::{Cluster, ConfigKey, Initialize, LeaderKey, LockEnd, StatusKey, StoreRecovery};
 pub use cluster_operation::{
-    ClusterOperation, Ending, Keep, Lineage, Machines, MemberProgress, OperationKind,
+    ClusterOperation, Ending, Keep, Lineage, Machines, MemberProgress, MembersWork, OperationKind,
     OperationRequest, OperationState, OperationTask, Plan, Planned, RestartPhase, RestartStep,
     RollingRestart, Stage, TaskEnd,
 };

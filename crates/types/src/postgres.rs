@@ -298,7 +298,7 @@ pub struct PostgresState {
     pub wall: WallTime,
     pub data: DataDirectory,
     pub server: Server,
-    /// The progress of a running clone.
+    /// The progress of a running clone, rewind or step of a cluster operation.
     pub progress: Option<Progress>,
     /// What a standby is waiting for, if it has been starting for several seconds.
     pub start_trouble: Option<StartTrouble>,

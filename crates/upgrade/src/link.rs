@@ -9,6 +9,7 @@ use pgherd_postgres::data_dir::removal::remove_entry;
 use pgherd_postgres::data_dir::{flush, mounts};
 use pgherd_postgres::process::control::OperationControl;
 use pgherd_postgres::process::error::{Outcome, Tried};
+use pgherd_postgres::server::data_copy::ProgressCounter;
 use pgherd_postgres::server::state_dir::set_owner;
 use pgherd_postgres::server::{Postgres, files};
 use pgherd_types::{Converted, ShutdownCheckpoint, Stage, bail, err};
@@ -43,9 +44,11 @@ pub(super) fn run(
     cleanup::claim_tablespaces(server, &places, to)?;
     let mode = places.mode()?;
     create_links(server, &places, mode)?;
-    for file in unpack(server, &places.new, mode)? {
+    let progress = server.count_progress();
+    for file in unpack(server, &places.new, mode, &progress)? {
         control.check_cancelled()?;
         link_file(&places, &file)?;
+        progress.add(file.bytes);
     }
     users_files::take_over(server, &places)?;
     archive::mark_new(server, &places.new, shutdown, converted.system_id)?;
@@ -77,7 +80,12 @@ fn create_links(server: &Postgres, places: &Places, mode: u32) -> Outcome<()> {
 }
 
 /// Returns the manifest.
-fn unpack(server: &Postgres, dir: &Path, mode: u32) -> Outcome<Vec<Linked>> {
+fn unpack(
+    server: &Postgres,
+    dir: &Path,
+    mode: u32,
+    progress: &ProgressCounter<'_>,
+) -> Outcome<Vec<Linked>> {
     let what = || format!("unpack the bundle into {}", dir.display());
     let mut archive = tar::Archive::new(BufReader::with_capacity(
         1 << 20,
@@ -88,6 +96,7 @@ fn unpack(server: &Postgres, dir: &Path, mode: u32) -> Outcome<Vec<Linked>> {
         let mut entry = entry.tried(what)?;
         let name = entry.path().tried(what)?.into_owned();
         let path = within(dir, &name)?;
+        progress.add(entry.size());
         if name == Path::new(MANIFEST) {
             manifest = serde_json::from_reader(BufReader::new(entry)).tried(what)?;
         } else if entry.header().entry_type().is_dir() {

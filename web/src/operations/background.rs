@@ -16,8 +16,9 @@ use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use parking_lot::Mutex;
 use pgherd_api::operations::{OperationAccepted, OperationList};
+use pgherd_clock::boottime;
 use pgherd_messages::events::{EventFeed, EventInput, EventSink};
-use pgherd_types::{NodeStatus, ServerPhase, err};
+use pgherd_types::{NodeStatus, ProgressTimer, ServerPhase, err};
 use record::Record;
 use serde_json::json;
 use std::collections::VecDeque;
@@ -31,7 +32,8 @@ const KEPT_MAX: usize = 100;
 const RUNNING_MAX: usize = 16;
 /// Interval between checks whether a reinitialization has completed.
 const CLONE_POLL_INTERVAL: Duration = Duration::from_millis(200);
-const CLONE_TIMEOUT: Duration = Duration::from_secs(7 * 86_400);
+/// A custom method reports no progress, so this limits its whole run.
+const CLONE_STALL_TIMEOUT: Duration = Duration::from_secs(7 * 86_400);
 
 /// Running operations, and recent ones.
 #[derive(Clone, Default)]
@@ -159,7 +161,7 @@ async fn await_reinitialization(
     feed: &EventFeed,
     since: u64,
 ) -> Response {
-    let deadline = pgherd_clock::boottime() + CLONE_TIMEOUT;
+    let mut timer = ProgressTimer::start(0, boottime());
     // The old server may still be running, so wait for the event that the clone has started.
     let began = || {
         feed.after(since, usize::MAX)
@@ -167,7 +169,13 @@ async fn await_reinitialization(
             .iter()
             .any(|event| event.kind == "pgherd.operation.started")
     };
-    while pgherd_clock::boottime() < deadline {
+    while !timer.is_stalled(CLONE_STALL_TIMEOUT, boottime()) {
+        // Attempts that fail repeat the same bytes.
+        let done_bytes = status
+            .load()
+            .progress
+            .map_or(0, |progress| progress.done_bytes);
+        timer.observe(done_bytes.max(*timer.measure()), boottime());
         let runs = |status: &NodeStatus| {
             status.operation.is_none() && status.phase == ServerPhase::Running
         };

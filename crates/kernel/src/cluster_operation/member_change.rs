@@ -12,8 +12,8 @@ use pgherd_types::{
     MemberRecord, Plan, RecordedState, err,
 };
 
-/// Includes a switchover, and the expiry of a failed member's key.
-const TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a change may make no progress. Includes the expiry of a failed member's key.
+const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Without a leader, a member undrains itself, because it may be the only candidate.
 pub(super) fn needs_no_leader(cluster: &Cluster, change: &MemberChange) -> bool {
@@ -50,10 +50,10 @@ pub(super) fn advance(
             hint = "run pgherd resume, and repeat the command"
         )));
     }
-    if now.since(view.cluster_operation.since()) > TIMEOUT {
+    if view.cluster_operation.is_stalled(STALL_TIMEOUT, now) {
         return end(Some(err!(
-            "{name} has not applied the change within {} s",
-            TIMEOUT.as_secs(),
+            "{name} has not applied the change, and has made no progress for {} s",
+            STALL_TIMEOUT.as_secs(),
             hint = "see its log, and repeat the command"
         )));
     }

@@ -21,9 +21,9 @@ use pgherd_types::{
     SystemChange, Timeline, err,
 };
 
-/// The limit for pausing the clients and stopping the primary, in addition to `ttl`.
+/// How long pausing the clients and stopping the primary may make no progress, in addition to `ttl`.
 const STOPPING_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long clients wait for the kept standby and for the unarchived WAL to be saved.
+/// How long stopping the kept standby and saving the unarchived WAL may make no progress.
 const KEEPING_TIMEOUT: Duration = Duration::from_secs(60);
 /// One failure may be transient. After this many, the restore is reverted.
 const RECOVERY_FAILURES_MAX: u32 = 2;
@@ -183,10 +183,10 @@ pub(super) fn abort_cause(
         return None;
     }
     let postgres = view.postgres.get()?;
-    let since = view.cluster_operation.since();
+    let memory = &view.cluster_operation;
     let has_changed = match restore.phase {
         RestorePhase::Stopping if postgres.server == Server::Stopped => stopped_at(view).is_none(),
-        RestorePhase::Stopping => now >= since + view.settings.ttl + STOPPING_TIMEOUT,
+        RestorePhase::Stopping => memory.is_stalled(view.settings.ttl + STOPPING_TIMEOUT, now),
         RestorePhase::Keeping => stopped_at(view) != restore.shutdown,
         _ => false,
     };
@@ -229,9 +229,12 @@ fn keeping_failure(
     if let Some(cause) = ended(view).and_then(|(_, end, _)| end.failure()) {
         return Some(err!("could not save the unarchived WAL", source = cause));
     }
-    let is_overdue = now >= view.cluster_operation.since() + KEEPING_TIMEOUT;
+    let is_overdue = view.cluster_operation.is_stalled(KEEPING_TIMEOUT, now);
     if is_overdue && !has_archived(view) {
-        return Some(err!("the unarchived WAL was not saved in time"));
+        return Some(err!(
+            "saving the unarchived WAL has made no progress for {} s",
+            KEEPING_TIMEOUT.as_secs()
+        ));
     }
     let kept = restore.kept.as_ref()?;
     match cluster.progress_of(kept).and_then(|it| it.errors.first()) {

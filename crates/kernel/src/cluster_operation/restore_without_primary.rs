@@ -11,8 +11,8 @@ use pgherd_types::{
     Cluster, Error, Initialize, Instant, MemberProgress, Restore, RestorePhase, Stage, err,
 };
 
-/// No election takes place meanwhile. The search for a restore point may read the whole archive.
-const TIMEOUT: Duration = Duration::from_secs(1800);
+/// How long the phase may make no progress. No election takes place meanwhile.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1800);
 
 pub(super) fn is_in_first_phase(restore: &Restore) -> bool {
     restore.without_primary && restore.phase.can_abort()
@@ -71,7 +71,8 @@ pub(super) fn abort_cause(
             hint = "restore its access to the DCS, or stop it"
         ))
     } else {
-        (now >= view.cluster_operation.since() + TIMEOUT)
+        view.cluster_operation
+            .is_stalled(STALL_TIMEOUT, now)
             .then(|| err!("not all members have checked the target in time"))
     }
 }

@@ -18,7 +18,7 @@ use pgherd_types::{
     RollingRestart, RunningServer, Server, Stage, SyncMode, err,
 };
 
-/// The time for the shutdown and for catching up, in addition to the start timeout.
+/// How long a step may make no progress, in addition to the start timeout.
 const STEP_ALLOWANCE: Duration = Duration::from_secs(300);
 /// A slot copy may never become safe, which must not prevent the restart of the other members.
 const SLOT_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -192,16 +192,17 @@ pub(super) fn advance(
         });
     }
     let waited = now.since(view.cluster_operation.since());
+    let limit = view.settings.start_timeout() + STEP_ALLOWANCE;
     let error = if let Some(error) = report.and_then(|it| it.errors.first()) {
         error.clone()
     } else if view.settings.pause {
         err!("maintenance mode was turned on")
     } else if member.is_none() && waited > view.settings.ttl {
         err!("its agent is not running")
-    } else if waited > view.settings.start_timeout() + STEP_ALLOWANCE {
+    } else if view.cluster_operation.is_stalled(limit, now) {
         err!(
-            "it has not restarted and caught up within {} s",
-            waited.as_secs()
+            "it has not restarted and caught up, and has made no progress for {} s",
+            limit.as_secs()
         )
     } else {
         own_step(view)

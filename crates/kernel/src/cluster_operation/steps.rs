@@ -8,7 +8,7 @@ use crate::View;
 use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, ClusterOperation, DcsWrite, Ending, Instant, MemberChange, MemberProgress,
+    Cluster, ClusterOperation, DcsWrite, Ending, Instant, Lsn, MemberChange, MemberProgress,
     OperationTask, Plan, RestartPhase, Restore, RestorePhase, Result, RollingRestart, Rotation,
     Upgrade, UpgradePhase, bail, err,
 };
@@ -32,6 +32,11 @@ pub(super) trait Steps {
 
     /// This member's acknowledgement.
     fn progress(&self, _view: &View, _id: u64, _now: Instant) -> Option<MemberProgress> {
+        None
+    }
+
+    /// The position up to which the step waits for a standby's replay.
+    fn awaited_position(&self) -> Option<Lsn> {
         None
     }
 
@@ -63,6 +68,10 @@ impl Steps for RollingRestart {
         rolling_restart::progress(view, now)
     }
 
+    fn awaited_position(&self) -> Option<Lsn> {
+        Some(self.position)
+    }
+
     fn end(&self, _: &Cluster, _: Ending) -> Result<(Plan, bool)> {
         let mut aborted = self.clone();
         aborted.phase = RestartPhase::Aborted;
@@ -89,6 +98,10 @@ impl Steps for Upgrade {
         upgrade_state::progress(view, id, self, now)
     }
 
+    fn awaited_position(&self) -> Option<Lsn> {
+        self.shutdown.map(|shutdown| shutdown.lsn)
+    }
+
     fn end(&self, cluster: &Cluster, ending: Ending) -> Result<(Plan, bool)> {
         let ended = upgrade_request::end(cluster, self, ending)?;
         let is_revert = ended.phase == UpgradePhase::Reverting;
@@ -109,6 +122,10 @@ impl Steps for Restore {
 
     fn progress(&self, view: &View, id: u64, now: Instant) -> Option<MemberProgress> {
         restore_member::progress(view, id, self, now)
+    }
+
+    fn awaited_position(&self) -> Option<Lsn> {
+        self.shutdown.map(|shutdown| shutdown.lsn)
     }
 
     fn end(&self, cluster: &Cluster, ending: Ending) -> Result<(Plan, bool)> {

@@ -8,7 +8,7 @@ use pgherd_types::*;
 const ID: u64 = 7;
 const NEW: SystemId = SystemId(42);
 
-fn shutdown() -> ShutdownCheckpoint {
+pub(super) fn shutdown() -> ShutdownCheckpoint {
     ShutdownCheckpoint::of(&ControlData {
         state: ControlState::ShutDown,
         ..control()
@@ -28,7 +28,7 @@ fn converted() -> Converted {
 }
 
 /// The case with an upgrade by `leader` that has converted its data directory.
-fn upgrading(
+pub(super) fn upgrading(
     case: Case,
     leader: &str,
     phase: UpgradePhase,
@@ -78,7 +78,7 @@ fn cleanly_stopped(case: Case) -> Case {
     })
 }
 
-fn linked(case: Case) -> Case {
+pub(super) fn linked(case: Case) -> Case {
     let record = UpgradeRecord {
         id: ID,
         stage: Stage::Linked,
@@ -88,7 +88,7 @@ fn linked(case: Case) -> Case {
     cleanly_stopped(case).with_view(|v| v.me.upgrade = record)
 }
 
-fn reporting(case: Case, name: &str, stage: Stage, errors: &[&str]) -> Case {
+pub(super) fn reporting(case: Case, name: &str, stage: Stage, errors: &[&str]) -> Case {
     let errors = errors.iter().map(|it| (*it).into()).collect();
     let report = MemberProgress {
         id: ID,
@@ -100,7 +100,7 @@ fn reporting(case: Case, name: &str, stage: Stage, errors: &[&str]) -> Case {
     case.with_cluster(|c| c.members.get_mut(&name.into()).unwrap().doc.operation = Some(report))
 }
 
-fn operation_write(decision: Decision) -> Option<DcsWrite> {
+pub(super) fn operation_write(decision: Decision) -> Option<DcsWrite> {
     decision
         .upkeep
         .writes
@@ -746,7 +746,7 @@ fn no_operation_begins_beside_patroni_or_another_operation() {
     );
 }
 
-fn restarting(case: Case, member: &str) -> Case {
+pub(super) fn restarting(case: Case, member: &str) -> Case {
     let steps = [member, "c"]
         .map(|name| RestartStep {
             member: name.into(),

@@ -27,11 +27,11 @@ use pgherd_types::{
 
 /// Once enough standbys have linked, clients do not wait longer for the others, which link later.
 const LINK_GRACE: Duration = Duration::from_secs(5);
-/// How long clients wait for the standbys that the commit needs.
+/// How long clients wait for the standbys that the commit needs, if these make no progress.
 const LINK_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the bundle stays available to a standby that is still on the old version.
+/// How long the bundle stays available to a standby on the old version that makes no progress.
 const LATE_LINK_TIMEOUT: Duration = Duration::from_secs(600);
-/// The limit for pausing the clients and stopping the primary, in addition to `ttl`.
+/// How long pausing the clients and stopping the primary may make no progress, in addition to `ttl`.
 const PREPARATION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// This member's next write. Only the leader advances the upgrade, but any member can abort it.
@@ -123,7 +123,7 @@ pub(super) fn abort_cause(
     let has_changed = match upgrade.phase {
         UpgradePhase::Checking => false,
         UpgradePhase::Stopping if is_stopped => stopped_at(view).is_none(),
-        UpgradePhase::Stopping => now >= memory.since() + view.settings.ttl + PREPARATION_TIMEOUT,
+        UpgradePhase::Stopping => memory.is_stalled(view.settings.ttl + PREPARATION_TIMEOUT, now),
         _ => !is_stopped,
     };
     let was_promoted = upgrade
@@ -233,15 +233,20 @@ fn commit(
                 .filter(|name| !has_reached(name, Stage::Stopped)),
         )
         .collect();
-    let limit = if suffices { LINK_GRACE } else { LINK_TIMEOUT };
-    if !unready.iter().all(|name| has_failed(name)) && now < view.cluster_operation.since() + limit
-    {
+    let is_overdue = match suffices {
+        true => now >= view.cluster_operation.since() + LINK_GRACE,
+        false => view.cluster_operation.is_stalled(LINK_TIMEOUT, now),
+    };
+    if !unready.iter().all(|name| has_failed(name)) && !is_overdue {
         return None;
     }
     if !suffices {
         let describe = |name| match report(name).and_then(|it| it.errors.first()) {
             Some(error) => err!("{name}", source = error),
-            None => err!("{name} was not ready in time"),
+            None => err!(
+                "{name} has made no progress for {} s",
+                LINK_TIMEOUT.as_secs()
+            ),
         };
         let mut errors: Vec<Error> = unready.into_iter().map(describe).collect();
         errors.push(err!("too few standbys are ready for the new version"));
@@ -350,5 +355,5 @@ fn have_switched(view: &View, cluster: &Cluster, members: &[MemberName], now: In
                 .progress_of(name)
                 .is_some_and(|it| it.errors.is_empty())
     };
-    !members.iter().any(is_on_its_way) || now >= view.cluster_operation.since() + LATE_LINK_TIMEOUT
+    !members.iter().any(is_on_its_way) || view.cluster_operation.is_stalled(LATE_LINK_TIMEOUT, now)
 }

@@ -10,7 +10,7 @@ use pgherd_types::{
     UpgradePhase, UpgradeRecord, err,
 };
 
-/// How long a standby may take to replay the shutdown checkpoint.
+/// How long a standby's replay up to the shutdown checkpoint may make no progress.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
 const REPLACED_SYSTEMS_MAX: usize = 16;
 /// The member key has a limited size.
@@ -80,7 +80,7 @@ pub(super) fn has_missed(view: &View, shutdown: ShutdownCheckpoint, now: Instant
     let memory = &view.cluster_operation;
     let is_stopped = view.is_stopped();
     let is_over =
-        (is_stopped && memory.has_restarted_replay) || now >= memory.since() + REPLAY_TIMEOUT;
+        (is_stopped && memory.has_restarted_replay) || memory.is_stalled_here(REPLAY_TIMEOUT, now);
     is_over && view.operation.is_none() && stopped_at(view) != Some(shutdown)
 }
 

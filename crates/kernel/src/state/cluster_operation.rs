@@ -1,16 +1,18 @@
 //! What this agent remembers about the cluster operation. None of it has to survive a restart.
 
+use super::step_progress::{OwnWork, StepProgress};
 use alloc::boxed::Box;
 use alloc::string::String;
+use core::time::Duration;
 use pgherd_types::{
-    ClusterOperation, Error, Instant, OperationState, OperationTask, Restore, RestoreFindings,
-    RestorePhase, Result, TaskEnd, Upgrade, UpgradePhase, UpgradeTask,
+    ClusterOperation, Error, Instant, MembersWork, OperationState, OperationTask, Restore,
+    RestoreFindings, RestorePhase, Result, TaskEnd, Upgrade, UpgradePhase, UpgradeTask,
 };
 
 #[derive(Clone, Debug, Default)]
 pub struct OperationMemory {
-    /// The step of the operation, and when this agent first saw it.
-    position: Option<(Position, Instant)>,
+    /// The step of the operation, and its progress since this agent first saw it.
+    position: Option<(Position, StepProgress)>,
     /// The upgrade that this agent has followed from its first phase on, or the restore that it has
     /// seen while the members still had their damaged data.
     witnessed: Option<u64>,
@@ -71,10 +73,10 @@ impl OperationMemory {
             state: operation.planned().state(),
             awaits_replay: operation.upgrade().is_some_and(|it| it.position.is_some()),
         });
-        if position == self.position.map(|(known, _)| known) {
+        if position == self.position.as_ref().map(|(known, _)| *known) {
             return;
         }
-        if position.map(|it| it.id) != self.position.map(|(known, _)| known.id) {
+        if position.map(|it| it.id) != self.position.as_ref().map(|(known, _)| known.id) {
             *self = Self {
                 task: self.task.take(),
                 ..Self::default()
@@ -91,12 +93,44 @@ impl OperationMemory {
             self.witnessed = Some(operation.id);
         }
         (self.restart, self.switchover_at) = (None, None);
-        self.position = position.map(|position| (position, now));
+        self.position = position.map(|position| (position, StepProgress::begin(now)));
     }
 
     /// When the current step or phase began, as far as this agent knows.
     pub fn since(&self) -> Instant {
-        self.position.map(|(_, at)| at).unwrap_or_default()
+        self.step().map(StepProgress::began_at).unwrap_or_default()
+    }
+
+    fn step(&self) -> Option<&StepProgress> {
+        self.position.as_ref().map(|(_, step)| step)
+    }
+
+    pub fn work_observed(&mut self, own: OwnWork, members: MembersWork, now: Instant) {
+        if let Some((_, step)) = &mut self.position {
+            step.observe(own, members, now);
+        }
+    }
+
+    /// Whether no member has advanced in the current step for `limit`.
+    pub fn is_stalled(&self, limit: Duration, now: Instant) -> bool {
+        now >= self
+            .step()
+            .map(StepProgress::advanced_at)
+            .unwrap_or_default()
+            + limit
+    }
+
+    /// Whether this member has not advanced in the current step for `limit`.
+    pub fn is_stalled_here(&self, limit: Duration, now: Instant) -> bool {
+        now >= self
+            .step()
+            .map(StepProgress::own_advanced_at)
+            .unwrap_or_default()
+            + limit
+    }
+
+    pub fn published_progress(&self) -> Option<u64> {
+        self.step()?.published()
     }
 
     pub fn has_witnessed(&self, id: u64) -> bool {
@@ -117,7 +151,8 @@ impl OperationMemory {
                 self.work_finished(result.err().as_ref(), now);
             }
             // The check of an earlier restore may end late.
-            TaskEnd::CheckRestore(id, _) if self.position.is_none_or(|(it, _)| it.id != id) => {}
+            TaskEnd::CheckRestore(id, _)
+                if self.position.as_ref().is_none_or(|(it, _)| it.id != id) => {}
             TaskEnd::CheckRestore(_, result) => self.restore_check = RestoreCheck::Ended(result),
         }
     }

@@ -1,11 +1,11 @@
 //! The progress of a cluster operation.
 
-use crate::cluster_operation::rolling_restart;
+use crate::cluster_operation::{self, rolling_restart};
 use crate::state::lineage::LineageMemory;
 use crate::state::view::View;
 use pgherd_types::{
     Cluster, Instant, NodeRequestResult, Operation, OperationEnd, PostgresState, Server,
-    UpgradeStep, err,
+    UpgradeStep,
 };
 
 impl View {
@@ -43,6 +43,15 @@ impl View {
         self.lineage = LineageMemory::default();
     }
 
+    pub(super) fn note_operation_progress(&mut self, now: Instant) {
+        if let Some(own) = cluster_operation::own_work(self)
+            && let Some(cluster) = self.cluster.get()
+        {
+            self.cluster_operation
+                .work_observed(own, cluster.members_work(), now);
+        }
+    }
+
     pub(super) fn note_restart_turn(&mut self) {
         if self.cluster_operation.restart.is_none() {
             self.cluster_operation.restart = rolling_restart::turn_begins(self);
@@ -67,9 +76,7 @@ impl View {
                 NodeRequestResult::Failed(cause) | NodeRequestResult::SettingsRefused(cause) => {
                     Some(cause)
                 }
-                NodeRequestResult::StillStarting => {
-                    Some(err!("PostgreSQL has not started in time"))
-                }
+                // The leader ends a step that makes no progress.
                 _ => None,
             };
         }

@@ -24,6 +24,7 @@ impl View {
             self.unreplicated.check_key(cluster, &self.me.name);
         }
         self.note_restart_turn();
+        self.note_operation_progress(now.mono);
         if self.unmanaged.is_some() {
             self.join_cluster();
         }

@@ -54,6 +54,12 @@ impl Postgres {
     /// The progress of the running base backup, rewind or step of a cluster operation; `None` if
     /// none is running or it reports no progress.
     pub fn progress(&self) -> Option<Progress> {
+        if let Some(done_bytes) = *self.data_copy.processed_bytes.lock() {
+            return Some(Progress {
+                done_bytes,
+                total_bytes: None,
+            });
+        }
         let log = self.data_copy.progress_log.lock().clone()?;
         let file = File::open(log).ok()?;
         let from = file.metadata().ok()?.len().saturating_sub(TAIL_BYTES);
