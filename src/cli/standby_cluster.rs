@@ -6,7 +6,8 @@ use super::console::{Outcome, Stop, Verdict};
 use super::session::{Session, settings_of};
 use clap::Args;
 use pgherd_api_client::printable;
-use pgherd_types::{Cluster, MemberName, Role, bail, err};
+use pgherd_clock::boottime;
+use pgherd_types::{Cluster, MemberName, MembersWork, ProgressTimer, Role, bail, err};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -45,8 +46,7 @@ pub struct PromoteArguments {
 
 /// The cluster state is printed on every poll.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A large server may take minutes to stop. After this timeout the command exits, but the role
-/// change continues.
+/// After this long without progress the command exits, but the role change continues.
 const ROLE_CHANGE_TIMEOUT: Duration = Duration::from_secs(900);
 
 pub async fn demote(session: &Session<'_>, arguments: &DemoteArguments) -> Outcome {
@@ -168,7 +168,7 @@ impl Change {
     /// Waits until the leader is running in its new role, and the former leader is running or has
     /// left the cluster.
     async fn wait(&self, session: &Session<'_>, scope: &str, old: Option<&MemberName>) -> Outcome {
-        let until = pgherd_clock::boottime() + ROLE_CHANGE_TIMEOUT;
+        let mut timer = ProgressTimer::start(MembersWork::default(), boottime());
         loop {
             let cluster = session.cluster(scope).await?;
             if self.is_done(&cluster, old) {
@@ -178,10 +178,11 @@ impl Change {
                 return Ok(Verdict::Done);
             }
             session.console.print(status(&cluster, old))?;
-            if pgherd_clock::left_until(until).is_zero() {
+            timer.observe(cluster.members_work(), boottime());
+            if timer.is_stalled(ROLE_CHANGE_TIMEOUT, boottime()) {
                 let seconds = ROLE_CHANGE_TIMEOUT.as_secs();
                 session.console.print(format!(
-                    "Failed: {} did not complete within {seconds} seconds",
+                    "Failed: {} has not completed, and has made no progress for {seconds} seconds",
                     self.action
                 ))?;
                 return Ok(Verdict::Refused);

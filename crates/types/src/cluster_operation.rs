@@ -4,8 +4,8 @@
 use crate::restore::{Restore, RestoreTarget, RestoredTimeline};
 use crate::upgrade::Upgrade;
 use crate::{
-    Cluster, Error, Lsn, MemberAction, MemberChange, MemberName, PhaseResult, RestoreFindings,
-    RestoreQuery, Result, Revision, Rotation, SystemId, UpgradeTask,
+    CheckpointProgress, Cluster, Error, Lsn, MemberAction, MemberChange, MemberName, PhaseResult,
+    RestoreFindings, RestoreQuery, Result, Revision, Rotation, SystemId, UpgradeTask,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -381,10 +381,13 @@ impl OperationTask {
     }
 }
 
-/// A measure of the progress of all members in the current step of an operation.
+/// A measure of the progress of all members in a planned shutdown, or in the current step of an
+/// operation.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct MembersWork {
     advanced_s: Vec<u64>,
+    /// A member abandons a checkpoint or a shutdown that stalls, so any change is progress.
+    checkpoints: Vec<CheckpointProgress>,
 }
 
 impl Cluster {
@@ -395,6 +398,11 @@ impl Cluster {
             .filter_map(|name| self.progress_of(name));
         MembersWork {
             advanced_s: reports.filter_map(|report| report.advanced_s).collect(),
+            checkpoints: self
+                .members
+                .values()
+                .filter_map(|member| member.doc.checkpoint)
+                .collect(),
         }
     }
 

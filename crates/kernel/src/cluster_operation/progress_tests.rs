@@ -106,3 +106,16 @@ fn a_standby_misses_the_shutdown_checkpoint_only_if_its_replay_stalls() {
     assert!(!has_missed(100));
     assert!(has_missed(90));
 }
+
+#[test]
+fn the_leader_waits_for_the_checkpoint_of_a_member() {
+    let (view, now) = after(HOUR_S, restarting(primary(), "b"), |case, elapsed_s| {
+        let member = case.cluster.members.get_mut(&"b".into()).unwrap();
+        member.doc.checkpoint = Some(CheckpointProgress {
+            elapsed_s,
+            ..CheckpointProgress::default()
+        });
+    });
+    assert!(view.leads(now.mono));
+    assert!(operation_write(crate::decide(&view, now)).is_none());
+}
