@@ -1,6 +1,7 @@
 //! Builds every HTTP client: for the DCS, the members' REST APIs and webhooks.
 
 pub mod resolver;
+pub mod small_segments;
 
 use actix_rt::net::TcpStream;
 use actix_service::Service;

@@ -9,6 +9,7 @@ use super::options::{SharedServer, ZooKeeperServer};
 use super::wire::{Operation, Outcome, Request, Response, SessionKey};
 use pgherd_clock::{boottime, left_until};
 use pgherd_http_client::resolver::Resolver;
+use pgherd_http_client::small_segments;
 use pgherd_types::{DcsError, Error, HostPort, Instant};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -238,7 +239,7 @@ impl Ensemble {
         let mut result = Err(io::Error::other("the host name has no address"));
         for at in 0..addresses.len() {
             let address = addresses[(round + at) % addresses.len()];
-            let connecting = TcpStream::connect((address, to.port));
+            let connecting = small_segments::connect((address, to.port).into());
             result = self.limited(limit, deadline, connecting).await;
             if result.is_ok() {
                 break;
