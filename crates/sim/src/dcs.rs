@@ -198,10 +198,12 @@ impl World {
             call.sent_at = local;
         }
         let (attempt, request) = (call.attempt, call.request.clone());
+        let is_lost = self.net.loses_call(n, &call.kind);
         self.trace
             .detail(now, || format!("   n{} call {id} sends {request:?}", n + 1));
         let lost_at = now + self.request_timeout();
         let delay = self.net.delay(&mut self.rng, End::Node(n), End::Etcd);
+        let delay = delay.filter(|_| !is_lost);
         if delay.is_none_or(|d| now + d >= lost_at) {
             self.schedule_timeout(n, inc, id, attempt, lost_at);
         }

@@ -75,6 +75,9 @@ pub enum Fault {
     EtcdLeaderChange,
     /// Many responses to the node are lost.
     LostReplies,
+    /// From its next write of the `sync` key on, the node cannot read the cluster, while its
+    /// renewals and writes succeed (scenarios only).
+    ReadsLost,
     /// All messages to and from the node are delayed.
     SlowLink,
     /// The agent gets no CPU time for less than half of the fencing margin.
@@ -328,6 +331,7 @@ impl Fault {
                 Self::DcsRolledBack,
                 Self::NetworkOutage,
                 Self::EtcdQuorumLoss,
+                Self::ReadsLost,
             ])
             .chain(Store::Consul.faults().iter().copied())
             .chain(Store::Kubernetes.faults().iter().copied())
@@ -526,6 +530,10 @@ impl World {
             Fault::EtcdQuorumLoss => {
                 self.etcd.change_leader(over);
                 self.etcd.frozen_until = over;
+            }
+            Fault::ReadsLost => {
+                self.net.without_reads.push((index, n, false));
+                self.push(over, end);
             }
             Fault::EtcdFreeze => self.etcd.frozen_until = over,
             Fault::EtcdLeaderChange => {

@@ -1,7 +1,9 @@
 //! The network model: partitions, delays and lost responses.
 
+use crate::dcs::Kind;
 use crate::new_connections::ConnectFailure;
 use crate::rng::Rng;
+use pgherd_types::DcsWrite;
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum End {
@@ -21,6 +23,8 @@ pub struct Network {
     pub lossy: Vec<(usize, End, u64)>,
     /// Nodes for which new connections to and from other members fail.
     pub blocked: Vec<(usize, usize, ConnectFailure)>,
+    /// Nodes whose reads of the cluster get no response, and whether that has begun.
+    pub without_reads: Vec<(usize, usize, bool)>,
     /// No more responses are lost.
     pub calm: bool,
 }
@@ -77,6 +81,15 @@ impl Network {
             .unwrap_or(0);
         rng.permille(if self.calm { 0 } else { chance.max(1) })
     }
+    /// Whether this call of a node gets no response.
+    pub fn loses_call(&mut self, node: usize, call: &Kind) -> bool {
+        let mut faults = self.without_reads.iter_mut();
+        let Some((.., has_begun)) = faults.find(|(_, affected, _)| *affected == node) else {
+            return false;
+        };
+        *has_begun |= matches!(call, Kind::Write(write) if matches!(**write, DcsWrite::Sync(_)));
+        *has_begun && matches!(call, Kind::Read)
+    }
     /// Removes the effects of a fault. Returns whether it had partitioned or slowed a link.
     pub fn heal(&mut self, fault: usize) -> bool {
         let impaired = self.cuts.len() + self.slow.len() + self.blocked.len();
@@ -84,6 +97,7 @@ impl Network {
         self.cuts.retain(|(f, ..)| *f != fault);
         self.slow.retain(|(f, ..)| *f != fault);
         self.lossy.retain(|(f, ..)| *f != fault);
+        self.without_reads.retain(|(f, ..)| *f != fault);
         self.cuts.len() + self.slow.len() + self.blocked.len() < impaired
     }
 }

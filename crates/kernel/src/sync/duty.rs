@@ -2,7 +2,8 @@
 //!
 //! Steps are serialized. Nothing is planned while a write of the `sync` key or a change of
 //! `synchronous_standby_names` is pending, or until a read of the DCS and a poll of PostgreSQL
-//! reflect the previous step.
+//! reflect the previous step. The exception is the step that releases the commits after the key was
+//! emptied, which does not depend on the DCS.
 //!
 //! Before a planned stop, a standby requests its removal, and the leader selects a replacement if
 //! there is one. The standby stops when it is in neither the key nor the parameter, or after twice
@@ -13,8 +14,8 @@ use crate::View;
 use crate::state::requests::REQUEST_RETRY_INTERVAL;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, DcsWrite, Instant, Revision, RunningServer, StandbyNames, SyncApply, SyncMode,
-    SyncName, SyncNames, SyncWrite,
+    Cluster, DcsWrite, Instant, Revision, RunningServer, StandbyNames, SyncApply, SyncKey,
+    SyncMode, SyncName, SyncNames, SyncSeen, SyncWrite,
 };
 
 /// How often a primary is polled in a synchronous mode.
@@ -27,12 +28,11 @@ pub const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The step that is due now; `None` means waiting for new observations.
 pub fn due(view: &View, now: Instant) -> Option<SyncStep> {
     let (cluster, running) = (view.cluster.get()?, view.controllable()?);
-    if !view.leads(now)
-        || view.operation.is_some()
-        || view.dcs_lost_since.is_some()
-        || key_pending(view, now)
-    {
+    if !view.leads(now) || view.operation.is_some() {
         return None;
+    }
+    if view.dcs_lost_since.is_some() || key_pending(view, now) {
+        return release_without_dcs(view, running, now);
     }
     if running.in_recovery && view.settings.standby_cluster.is_some() {
         // A key from before the demotion would restrict the election after the next promotion.
@@ -66,6 +66,43 @@ pub fn due(view: &View, now: Instant) -> Option<SyncStep> {
         )));
     }
     Some(unless_idle(step, cluster, running))
+}
+
+/// Once the key lists no standby, waiting for one guarantees nothing, and no other member can take
+/// over. The commits are therefore released even if the DCS fails between the two steps.
+fn release_without_dcs(view: &View, running: &RunningServer, now: Instant) -> Option<SyncStep> {
+    if running.in_recovery || names_pending(view, now) || view.rollback().is_some() {
+        return None;
+    }
+    let mut planned = view.sync_view(now)?;
+    if let Some(request) = view.requests.writes.get("sync") {
+        let (responded_at, succeeded) = request.response?;
+        // The read usually follows within milliseconds, and allows every step.
+        if now < responded_at + REQUEST_RETRY_INTERVAL {
+            return None;
+        }
+        if succeeded && key_pending(view, now) {
+            planned.key = SyncSeen::Valid(written_key(&request.what)?);
+        }
+    }
+    let is_empty = |key: &SyncKey| key.is_led_by(&planned.me) && key.standbys.is_empty();
+    let is_released = planned.in_doubt.is_none() && planned.key.active().is_some_and(is_empty);
+    let release = SyncStep::SetNames(StandbyNames::none());
+    let is_unconfirmed = view.sync.ordered == Some(StandbyNames::none());
+    (is_released && (is_unconfirmed || next_step(&planned) == release)).then_some(release)
+}
+
+/// The key after a successful write. Its revision is unknown, so no write may be planned from it.
+fn written_key(write: &DcsWrite) -> Option<SyncKey> {
+    let DcsWrite::Sync(write) = write else {
+        return None;
+    };
+    Some(SyncKey {
+        leader: Some(write.leader.clone()),
+        quorum: write.quorum,
+        standbys: write.standbys.clone(),
+        ..SyncKey::default()
+    })
 }
 
 /// After a change of `synchronous_standby_names`, PostgreSQL releases waiting commits only with the
@@ -273,7 +310,7 @@ mod tests {
     use crate::sync::Waiting;
     use crate::testing::primary;
     use pgherd_types::postgres::SeenSlot;
-    use pgherd_types::{Lsn, SyncKey, SyncSeen, WalSender};
+    use pgherd_types::{Lsn, WalSender};
 
     /// A primary whose write of the key, comparing revision 8, has just succeeded. Its last read
     /// began earlier.
@@ -393,6 +430,44 @@ mod tests {
             now,
         );
         assert!(matches!(due(&view, now.mono), Some(SyncStep::WriteKey(_))));
+    }
+
+    /// The synchronous standby `c` is gone. The key still lists it in the last read, and the leader
+    /// has requested a key with these standbys.
+    fn unread(standbys: &[&str], response: Option<bool>) -> (View, Instant) {
+        let (mut view, now) = leaves(&[], &["c"]);
+        let write = DcsWrite::Sync(SyncWrite {
+            leader: "a".into(),
+            quorum: 0,
+            standbys: standbys.iter().map(|name| (*name).into()).collect(),
+            seen: Some(Revision::new(8)),
+        });
+        let mut request = TrackedRequest::new(write, now);
+        request.response = response.map(|succeeded| (now + Duration::from_millis(5), succeeded));
+        view.requests.writes.insert("sync", request);
+        (view, now + Duration::from_secs(15))
+    }
+
+    #[test]
+    fn commits_are_released_after_the_key_was_emptied_even_if_no_read_follows() {
+        let (mut view, now) = unread(&[], Some(true));
+        for lost_since in [None, Some(now)] {
+            view.dcs_lost_since = lost_since;
+            let release = SyncStep::SetNames(StandbyNames::none());
+            assert_eq!(due(&view, now), Some(release));
+        }
+        view.settings.sync.strict = true;
+        assert_eq!(due(&view, now), None);
+    }
+
+    #[test]
+    fn commits_keep_waiting_without_the_dcs_while_the_key_may_list_a_standby() {
+        let cases: [(&[&str], _); 3] = [(&[], None), (&[], Some(false)), (&["c"], Some(true))];
+        for (standbys, response) in cases {
+            let (mut view, now) = unread(standbys, response);
+            view.dcs_lost_since = Some(now);
+            assert_eq!(due(&view, now), None, "{standbys:?} {response:?}");
+        }
     }
 
     #[test]
