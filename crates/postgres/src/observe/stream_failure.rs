@@ -113,6 +113,8 @@ pub(crate) async fn explain(
     let Some((since, logged)) = stream_failure else {
         return;
     };
+    // A change of the host list terminates the WAL receiver, and the next one may hang silently.
+    let logged = logged.filter(|line| !line.contains(TERMINATED));
     if logged.is_none() && since.elapsed() >= UPSTREAM_PROBE_DELAY {
         try_to_connect(server, host.clone(), port);
     }
