@@ -94,9 +94,11 @@ impl<'a> Watch<'a> {
         if std::mem::replace(&mut self.done_bytes, done_bytes) != done_bytes || was_frozen {
             self.alive_at = now;
         } else if self.probe.is_none() {
-            let (host, port) = (self.from.host.clone(), self.from.port);
+            let (hosts, port) = (self.from.host.clone(), self.from.port);
+            // The tool may be connected to any host of a list. Its next attempt omits a failed one.
             self.probe = Some(std::thread::spawn(move || {
-                probe_member_blocking(&host, port, PROBE_INTERVAL)
+                let mut hosts = hosts.split(',').map(str::trim);
+                hosts.all(|host| probe_member_blocking(host, port, PROBE_INTERVAL))
             }));
         }
         now >= self.alive_at + SOURCE_TIMEOUT
