@@ -131,6 +131,7 @@ impl PostgresMonitor {
             server: Server::Unresponsive(cause),
             progress: None,
             start_trouble: None,
+            responsive_sources: Default::default(),
             wal_padding: None,
             crashed_with_local_commits: false,
             active_at: None,

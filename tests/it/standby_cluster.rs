@@ -415,11 +415,14 @@ fn a_standby_leader_gets_past_a_host_that_accepts_connections_and_never_responds
     let (source, node) = (&near.nodes[0], &far.nodes[leader]);
     let _hung = TcpListener::bind(("127.0.0.2", source.pg_port)).expect("bind the first host");
     let hosts = "standby_cluster.host=127.0.0.2,127.0.0.1";
+    let receiver = || {
+        let text = "SELECT pid FROM pg_stat_wal_receiver WHERE status = 'streaming'";
+        node.try_sql(text).ok()?.first().cloned()
+    };
+    let before = eventually(PATIENCE, "the standby leader streams", receiver);
     far.run(leader, &["edit-config", "--force", "--set", hosts]);
-    eventually(PATIENCE, "the standby leader uses the new list", || {
-        let text = "SELECT conninfo FROM pg_stat_wal_receiver WHERE status = 'streaming'";
-        let conninfo = node.try_sql(text).ok()?;
-        conninfo.first()?.contains("127.0.0.2").then_some(())
+    eventually(PATIENCE, "the standby leader streams again", || {
+        receiver().filter(|pid| *pid != before)
     });
     source.sql("INSERT INTO far VALUES (2)");
     await_row(node, 2);

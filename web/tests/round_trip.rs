@@ -140,6 +140,7 @@ fn observed(server: Server, now: Now) -> Observation {
         server,
         progress: None,
         start_trouble: None,
+        responsive_sources: Default::default(),
         wal_padding: None,
         crashed_with_local_commits: false,
         active_at: None,

@@ -147,6 +147,7 @@ mod tests {
                 }),
                 progress: None,
                 start_trouble: None,
+                responsive_sources: Default::default(),
                 wal_padding: None,
                 crashed_with_local_commits: false,
                 active_at: None,

@@ -196,6 +196,7 @@ impl NewReplica {
             server: Server::Stopped,
             progress: None,
             start_trouble: None,
+            responsive_sources: Default::default(),
             wal_padding: None,
             crashed_with_local_commits: false,
             active_at: None,

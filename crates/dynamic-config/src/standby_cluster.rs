@@ -132,7 +132,8 @@ mod tests {
             }
         );
         assert_eq!(remote.slot.as_deref(), Some("s"));
-        assert!(remote.remote.is_at("h2,h1", 5433) && !remote.remote.is_at("h1", 5433));
+        assert!(remote.remote.is_at("h2,h1", 5433) && remote.remote.is_at("h1", 5433));
+        assert!(!remote.remote.is_at("h1,h3", 5433) && !remote.remote.is_at("h1", 5432));
         assert_eq!(
             it(json!({"port": 6000})).remote,
             StandbyCluster {

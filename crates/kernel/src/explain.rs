@@ -350,6 +350,7 @@ fn become_member(view: &mut View, member: &Member, now: Now) {
         server: server(member),
         progress: None,
         start_trouble: None,
+        responsive_sources: Default::default(),
         wal_padding: None,
         crashed_with_local_commits: false,
         active_at: None,

@@ -29,7 +29,9 @@ use crate::steps::{follow_leader, set_upstream, start_unless_failing, write_once
 use crate::verdict::Verdict;
 use crate::{Reason, View, checkpoint, status};
 use pgherd_types::postgres::ControlState;
-use pgherd_types::{Cluster, ControlData, DcsWrite, Instant, Now, Operation, Role, RunningServer};
+use pgherd_types::{
+    Cluster, ControlData, DcsWrite, Instant, Now, Operation, Role, RunningServer, StandbyCluster,
+};
 
 /// The standby leader follows the remote primary, or only the archive if no host is configured.
 pub fn leading(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) -> Verdict {
@@ -55,14 +57,16 @@ pub fn follow_remote(view: &View, running: &RunningServer, now: Instant) -> Verd
         Some(wanted) => !upstream::differs(running, wanted),
         None => running.upstream.is_none(),
     };
-    if as_wanted {
-        return Verdict::hold(Reason::StandbyLeaderWithLock {
-            me: view.me.name.clone(),
-        });
-    }
     let source = view.settings.standby_cluster.as_ref();
-    let follows_source = (running.upstream.as_ref().zip(source))
-        .is_some_and(|((hosts, port), source)| source.is_at(hosts, *port));
+    if as_wanted {
+        let me = view.me.name.clone();
+        return Verdict {
+            // Observations probe the hosts, and `loop_wait` is too long to wait for the result.
+            needs_observation: source.is_some_and(StandbyCluster::has_several_hosts),
+            ..Verdict::hold(Reason::StandbyLeaderWithLock { me })
+        };
+    }
+    let follows_source = source.is_some_and(|source| source.is_upstream_of(running));
     match upstream {
         Some(it) if follows_source && !running.follows(&it) => follow_leader(view, now, it),
         _ => set_upstream(view, now, upstream, Reason::PromotedToStandbyLeader),

@@ -162,6 +162,7 @@ pub fn replica() -> Case {
         server: Server::Running(server(true)),
         progress: None,
         start_trouble: None,
+        responsive_sources: Default::default(),
         wal_padding: None,
         crashed_with_local_commits: false,
         active_at: None,

@@ -214,6 +214,7 @@ fn view(name: &str, node: &Node, cluster: &Arc<Cluster>, mode: SyncMode, after_m
         server: Server::Running(server(node)),
         progress: None,
         start_trouble: None,
+        responsive_sources: Default::default(),
         wal_padding: None,
         crashed_with_local_commits: false,
         active_at: None,

@@ -12,6 +12,7 @@ pub(crate) mod replayed_timeline;
 pub(crate) mod replies;
 pub(crate) mod rewind_source;
 pub(crate) mod server_check;
+pub(crate) mod source_hosts;
 pub(crate) mod source_watch;
 pub(crate) mod standby_wal_end;
 pub(crate) mod start_limits;
@@ -38,6 +39,7 @@ use crate::observe::replayed_timeline::{
     ReplayPosition, ReplayedTimeline, StreamedTimeline, is_replaying,
 };
 use crate::observe::replies::Replies;
+use crate::observe::source_hosts::SourceHosts;
 use crate::observe::standby_wal_end::StandbyWalEnd;
 use crate::observe::stuck_writes::StuckWrites;
 use crate::observe::wal_padding::KnownPadding;
@@ -98,6 +100,7 @@ pub struct Observer {
     streamed_timeline: StreamedTimeline,
     wal_padding: KnownPadding,
     standby_wal_end: StandbyWalEnd,
+    source_hosts: SourceHosts,
     wal_end_search: WalEndSearch,
     settings_saver: SettingsSaver,
     path_saver: Mutex<PathSaver>,
@@ -122,6 +125,7 @@ impl Observer {
             streamed_timeline: StreamedTimeline::default(),
             wal_padding: KnownPadding::default(),
             standby_wal_end: StandbyWalEnd::default(),
+            source_hosts: SourceHosts::default(),
             wal_end_search: WalEndSearch::default(),
             settings_saver: SettingsSaver::default(),
             path_saver: Mutex::default(),
@@ -173,6 +177,8 @@ impl Observer {
         } else {
             None
         };
+        let source = server.dynamic().settings.standby_cluster.clone();
+        let responsive_sources = (self.source_hosts).responsive(source.as_ref(), &state, now.mono);
         let wal_padding = self.wal_padding.find(server, &data, &state).await;
         let crashed_with_local_commits = local_commits::after_crash(server, &data, &state).await;
         let active_at = self
@@ -195,6 +201,7 @@ impl Observer {
                 server: state,
                 progress,
                 start_trouble,
+                responsive_sources,
             },
             postmaster,
         }

@@ -328,6 +328,7 @@ impl Postgres {
             server,
             progress: None,
             start_trouble: None,
+            responsive_sources: Default::default(),
             crashed_with_local_commits: false,
             wal_padding: primary.and_then(Data::padding_before_current_segment),
             active_at: None,

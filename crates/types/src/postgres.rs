@@ -302,6 +302,9 @@ pub struct PostgresState {
     pub progress: Option<Progress>,
     /// What a standby is waiting for, if it has been starting for several seconds.
     pub start_trouble: Option<StartTrouble>,
+    /// In a standby cluster that receives no WAL: the hosts of its source that have responded to a
+    /// probe. Empty if that is unknown.
+    pub responsive_sources: BTreeSet<String>,
     /// Of a running or cleanly stopped primary: the padding directly before its current WAL
     /// segment.
     pub wal_padding: Option<WalPadding>,
@@ -409,6 +412,7 @@ impl PostgresState {
             server,
             progress: None,
             start_trouble: None,
+            responsive_sources: Default::default(),
             wal_padding: None,
             crashed_with_local_commits: false,
             active_at: None,

@@ -209,6 +209,7 @@ fn look(server: RunningServer) -> Arc<PostgresState> {
     Arc::new(PostgresState {
         progress: None,
         start_trouble: None,
+        responsive_sources: Default::default(),
         wal_padding: None,
         crashed_with_local_commits: false,
         observed_at: NOW.minus(Duration::from_millis(500)),

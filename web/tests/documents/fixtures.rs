@@ -421,6 +421,7 @@ fn observed(server: Server) -> Option<Arc<PostgresState>> {
             total_bytes: Some(40),
         }),
         start_trouble: None,
+        responsive_sources: Default::default(),
         wal_padding: None,
         crashed_with_local_commits: false,
         active_at: None,

@@ -83,6 +83,7 @@ pub(super) fn standby(receives: bool) -> PostgresObserved {
         server: Server::Running(running),
         progress: None,
         start_trouble: None,
+        responsive_sources: Default::default(),
         wal_padding: None,
         crashed_with_local_commits: false,
         active_at: None,

@@ -635,3 +635,40 @@ fn a_reordered_host_list_applies_also_after_a_rotation() {
         assert_eq!(next_hosts((view, now)).unwrap(), "c,b,a");
     }
 }
+
+/// The hosts that the standby leader wants after it has been using `listed`, and `responsive` have
+/// responded to a probe.
+fn hosts_after_probe(listed: &str, streaming: bool, responsive: &[&str]) -> String {
+    let (mut view, now) = standby(replica().locked())
+        .with_view(|v| v.settings.standby_cluster.as_mut().unwrap().host = Some("a,b,c".into()))
+        .with_server(|s| (s.upstream, s.streaming) = (Some((listed.into(), 5433)), streaming))
+        .build();
+    let postgres = PostgresState {
+        responsive_sources: responsive.iter().map(|host| (*host).into()).collect(),
+        ..view.postgres.get().unwrap().as_ref().clone()
+    };
+    view.apply(Observation::Postgres(postgres.into()), now);
+    next_hosts((view, now.mono)).unwrap_or(listed.into())
+}
+
+#[test]
+fn an_unresponsive_host_is_omitted_if_another_one_responds() {
+    for streaming in [false, true] {
+        assert_eq!(hosts_after_probe("a,b,c", streaming, &["b", "c"]), "b,c");
+        assert_eq!(hosts_after_probe("a,b,c", streaming, &["a", "b"]), "a,b");
+        assert_eq!(hosts_after_probe("c", streaming, &["a"]), "a");
+        assert_eq!(hosts_after_probe("a,b,c", streaming, &[]), "a,b,c");
+    }
+}
+
+#[test]
+fn an_omitted_host_returns_only_while_the_standby_does_not_stream() {
+    assert_eq!(hosts_after_probe("b,c", true, &["a", "b", "c"]), "b,c");
+    assert_eq!(hosts_after_probe("b,c", false, &["a", "b", "c"]), "a,b,c");
+}
+
+#[test]
+fn a_restarted_agent_keeps_the_hosts_of_the_running_standby() {
+    assert_eq!(hosts_after_probe("c,b", true, &[]), "c,b");
+    assert_eq!(hosts_after_probe("c,d", true, &[]), "a,b,c");
+}

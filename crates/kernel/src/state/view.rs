@@ -441,7 +441,7 @@ impl View {
     /// The primary of another cluster that this one follows.
     pub fn remote(&self) -> Option<Upstream> {
         self.remote_hosts
-            .upstream(self.settings.standby_cluster.as_ref()?)
+            .upstream(self.settings.standby_cluster.as_ref()?, self.serving())
     }
     /// Whether this voter must keep replication suspended. Once the cluster has no leader, an
     /// ordinary election applies.

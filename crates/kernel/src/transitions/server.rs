@@ -48,9 +48,9 @@ impl View {
             .observed(&state, self.cluster.get().map(Arc::as_ref));
         let position = state.serving().and_then(|running| running.position());
         self.upstream.position_observed(position);
-        let managed = state.serving().filter(|_| !self.settings.pause);
         let source = self.settings.standby_cluster.as_ref();
-        self.remote_hosts.observed(source, managed, at);
+        self.remote_hosts
+            .observed(source, &state, self.settings.pause);
         self.outages.postgres_observed(at);
         match state.server {
             Server::Unresponsive(_) => self.sync.observation_failed(),

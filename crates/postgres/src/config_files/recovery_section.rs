@@ -178,7 +178,8 @@ pub(crate) fn standby_parameters(
         Some(remote) => remote.slot.clone(),
     };
     // Among the hosts of another cluster only the primary has the slot.
-    let needs_primary = remote.is_some() && slot.is_some() && upstream.host.contains(',');
+    let needs_primary =
+        slot.is_some() && remote.is_some_and(|section| section.remote.has_several_hosts());
     set(
         "primary_conninfo",
         primary_conninfo(server, upstream, needs_primary, major_version),

@@ -73,11 +73,8 @@ impl Postgres {
     /// issued certificate. The source of a standby cluster is no member, and has its own CA.
     pub(crate) fn options_for_source(&self, host: &str, port: u16) -> Arc<PostgresOptions> {
         let (current, in_force) = (self.current(), self.configuration.read());
-        let is_remote = in_force.merged.standby_cluster.iter().any(|section| {
-            let mut hosts = section.remote.host.iter().flat_map(|list| list.split(','));
-            section.remote.is_at(host, port)
-                || (section.remote.port == port && hosts.any(|it| it.trim() == host))
-        });
+        let section = in_force.merged.standby_cluster.as_ref();
+        let is_remote = section.is_some_and(|section| section.remote.is_at(host, port));
         if current.tls.is_none() || is_remote {
             return current;
         }

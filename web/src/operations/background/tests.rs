@@ -213,6 +213,7 @@ async fn reinitialization_is_done_when_postgresql_runs_again() {
             total_bytes: Some(100),
         }),
         start_trouble: None,
+        responsive_sources: Default::default(),
         wal_padding: None,
         crashed_with_local_commits: false,
         active_at: None,
