@@ -1,7 +1,7 @@
 //! Measures the progress of processes that report none themselves.
 //!
-//! Processes work if they use CPU time, transfer data, or wait for a disk that completes their
-//! requests. A process that waits for a lock, for the network or for a hung disk does not.
+//! Processes work if they use CPU time, transfer data, or wait for a disk. A process that waits for
+//! a lock or for the network does not.
 
 use crate::proc_files;
 use crate::status::Stat;
@@ -14,6 +14,9 @@ use std::time::Duration;
 const CPU_TICKS_MIN: u64 = 2;
 /// An idle process reads a few bytes whenever a signal wakes it. This is one page of PostgreSQL.
 const BYTES_MIN: u64 = 8192;
+/// A flush transfers no bytes, and one wait lasts until the disk has worked off its whole queue.
+/// Killing the process would not end that wait, so only a very long one is a stall.
+const DISK_WAIT_MAX: Duration = Duration::from_secs(600);
 /// Listing the processes reads all of `/proc`.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -57,7 +60,14 @@ pub fn written_bytes(pid: i32) -> u64 {
 /// Compares the counters of processes between samples.
 #[derive(Debug, Default)]
 pub struct WorkMeter {
-    counters: BTreeMap<i32, Counters>,
+    samples: BTreeMap<i32, Sample>,
+}
+
+#[derive(Debug)]
+struct Sample {
+    counters: Counters,
+    /// When the process last began to wait.
+    waits: ProgressTimer<u64>,
 }
 
 impl WorkMeter {
@@ -65,22 +75,24 @@ impl WorkMeter {
     /// that sample is only recorded.
     pub fn sample(&mut self, pids: impl IntoIterator<Item = i32>) -> bool {
         let counters = |pid| Some((pid, Counters::read(pid)?));
-        self.compare(pids.into_iter().filter_map(counters).collect())
+        self.compare(pids.into_iter().filter_map(counters), boottime())
     }
 
-    fn compare(&mut self, current: BTreeMap<i32, Counters>) -> bool {
-        let (mut cpu_ticks, mut bytes, mut disk_responds) = (0, 0, false);
-        for (pid, now) in &current {
-            let Some(before) = self.counters.get(pid) else {
-                continue;
-            };
-            cpu_ticks += now.cpu_ticks.saturating_sub(before.cpu_ticks);
-            bytes += now.bytes.saturating_sub(before.bytes);
-            // A flush transfers no bytes, but wakes its process as the writes complete.
-            disk_responds |= now.waits_for_disk && now.waits != before.waits;
+    fn compare(&mut self, current: impl Iterator<Item = (i32, Counters)>, now: Instant) -> bool {
+        let previous = std::mem::take(&mut self.samples);
+        let (mut cpu_ticks, mut bytes, mut waits_for_disk) = (0, 0, false);
+        for (pid, counters) in current {
+            let mut waits = ProgressTimer::start(counters.waits, now);
+            if let Some(before) = previous.get(&pid) {
+                cpu_ticks += counters.cpu_ticks.saturating_sub(before.counters.cpu_ticks);
+                bytes += counters.bytes.saturating_sub(before.counters.bytes);
+                waits = before.waits;
+                waits.observe(counters.waits, now);
+                waits_for_disk |= counters.waits_for_disk && !waits.is_stalled(DISK_WAIT_MAX, now);
+            }
+            self.samples.insert(pid, Sample { counters, waits });
         }
-        self.counters = current;
-        cpu_ticks >= CPU_TICKS_MIN || bytes >= BYTES_MIN || disk_responds
+        cpu_ticks >= CPU_TICKS_MIN || bytes >= BYTES_MIN || waits_for_disk
     }
 }
 
@@ -122,10 +134,14 @@ mod tests {
     use super::*;
     use std::process::{Child, Command, Stdio};
 
-    fn has_worked(before: Counters, now: Counters) -> bool {
+    fn has_worked_after(seconds: u64, before: Counters, now: Counters) -> bool {
         let mut meter = WorkMeter::default();
-        assert!(!meter.compare(BTreeMap::from([(1, before)])));
-        meter.compare(BTreeMap::from([(1, now)]))
+        assert!(!meter.compare([(1, before)].into_iter(), Instant::default()));
+        meter.compare([(1, now)].into_iter(), Instant::from_millis(seconds * 1000))
+    }
+
+    fn has_worked(before: Counters, now: Counters) -> bool {
+        has_worked_after(1, before, now)
     }
 
     fn counters(cpu_ticks: u64, bytes: u64, waits: u64, waits_for_disk: bool) -> Counters {
@@ -140,8 +156,9 @@ mod tests {
     #[test]
     fn a_slow_disk_is_progress_and_a_hung_disk_is_not() {
         let flushing = counters(5, 100, 7, true);
-        assert!(has_worked(flushing, counters(5, 100, 8, true)));
-        assert!(!has_worked(flushing, flushing));
+        assert!(has_worked_after(599, flushing, flushing));
+        assert!(has_worked_after(600, flushing, counters(5, 100, 8, true)));
+        assert!(!has_worked_after(600, flushing, flushing));
     }
 
     #[test]
