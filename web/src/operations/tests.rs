@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::auth::BasicLogin;
+use crate::requests::Requests;
 use crate::status::tests::primary;
 use crate::{AccessOptions, ApiOptions, ApiServer, ChangeAccess};
 use actix::{Actor, Context, Handler};
