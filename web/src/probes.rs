@@ -71,7 +71,7 @@ fn can_take_over(status: &NodeStatus, cluster: &Cluster) -> bool {
     let mode = settings.sync_mode();
     let is_listed = |name| standing(cluster, mode, name).is_some();
     let is_covered = match mode {
-        _ if settings.standby_cluster.is_some() || status.tags.sync_rank() <= 0 => true,
+        _ if settings.standby_cluster.is_some() || !status.tags.allows_sync() => true,
         SyncMode::Quorum if status.tags.replicatefrom.is_none() && status.site.is_none() => {
             is_listed(me)
         }

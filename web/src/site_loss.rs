@@ -156,8 +156,7 @@ impl Placement<'_> {
         let may_be_synchronous = |it: &Member| {
             let sites = (primary.doc.site.as_deref(), it.doc.site.as_deref());
             it.name != primary.name
-                && !it.doc.tags.nosync
-                && it.doc.tags.sync_rank() > 0
+                && it.doc.tags.allows_sync()
                 && sync.cross_site.allows(sites.0, sites.1)
         };
         let is_strict = sync.strict && self.settings.sync_mode() != SyncMode::Off;

@@ -54,7 +54,7 @@ impl Cluster {
         let is_fit = |it: &Member| {
             it.doc.is_streaming()
                 && it.doc.is_eligible()
-                && it.doc.tags.sync_rank() > 0
+                && it.doc.tags.allows_sync()
                 && self.new_defects(&it.name).is_empty()
         };
         let is_chosen = |it: &FailoverKey| it.allow_unfit && it.candidate.as_ref() == Some(member);

@@ -70,6 +70,10 @@ impl Tags {
             self.sync_priority.unwrap_or(1)
         }
     }
+    /// Whether the member may be a synchronous standby. `sync_priority: 0` is the same as `nosync`.
+    pub fn allows_sync(&self) -> bool {
+        self.sync_rank() > 0
+    }
     pub fn allows_promotion(&self) -> bool {
         self.priority() > 0
     }

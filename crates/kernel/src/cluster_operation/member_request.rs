@@ -138,7 +138,7 @@ fn cost_to_commits(
             && lags
                 .get(&it.name)
                 .is_none_or(|lag| lag.receive.bytes <= Lag::NORMAL_BYTES_MAX)
-            && it.doc.tags.sync_rank() > 0
+            && it.doc.tags.allows_sync()
             && !machines.unreachable.contains(&it.name)
     };
     (key.standbys.contains(&name.into()) && !cluster.other_members(name).any(can_confirm))

@@ -152,7 +152,7 @@ fn kept(
             })?,
     };
     let is_strict = settings.sync_mode() != SyncMode::Off && settings.sync.strict;
-    if is_strict && standbys().all(|it| it.name == kept.name || it.doc.tags.nosync) {
+    if is_strict && standbys().all(|it| it.name == kept.name || !it.doc.tags.allows_sync()) {
         bail!(
             "commits would wait for {}, which stays stopped until --finish",
             kept.name,

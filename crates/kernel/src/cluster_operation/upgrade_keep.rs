@@ -93,7 +93,7 @@ fn by_default(cluster: &Cluster, settings: &Settings, upgrade: &Upgrade) -> Opti
         |name: &MemberName| key.is_some_and(|key| key.standbys.contains(&SyncName::from(name)));
     let can_serve = |name: &&MemberName| {
         let member = cluster.members.get(*name);
-        member.is_some_and(|it| it.doc.tags.allows_promotion() && !it.doc.tags.nosync)
+        member.is_some_and(|it| it.doc.tags.allows_promotion() && it.doc.tags.allows_sync())
     };
     let suitable: Vec<_> = all_standbys(upgrade).filter(can_serve).collect();
     let candidates = suitable.iter().rev().copied().filter(|name| {
@@ -116,7 +116,7 @@ pub(super) fn obstacle(
     let cascades_from =
         |member: &Member, source: &MemberName| member.replicates_from() == Some(source.as_str());
     let can_acknowledge = |it: &Member| {
-        !it.doc.tags.nosync && !all_standbys(upgrade).any(|source| cascades_from(it, source))
+        it.doc.tags.allows_sync() && !all_standbys(upgrade).any(|source| cascades_from(it, source))
     };
     let is_strict = settings.sync.strict && settings.sync_mode() != SyncMode::Off;
     let cause = if !cluster.members.get(name)?.doc.tags.allows_promotion() {

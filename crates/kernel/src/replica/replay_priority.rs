@@ -35,7 +35,7 @@ fn awaits_promotion(view: &View) -> bool {
 }
 
 fn may_be_synchronous(tags: &Tags) -> bool {
-    tags.sync_rank() > 0 && !tags.nosync && !tags.nostream
+    tags.allows_sync() && !tags.nostream
 }
 
 fn blocks_writes(view: &View, now: Instant) -> bool {
@@ -90,8 +90,9 @@ fn must_connect(view: &View, cluster: &Cluster, standby: &RunningServer, now: In
     let may_be_chosen =
         may_be_synchronous(&view.me.tags) && standby.upstream == primary.doc.endpoint();
     let others = cluster.other_members(&view.me.name).map(|it| &it.doc);
-    let replacements = others
-        .filter(|it| it.is_streaming() && it.timeline == primary.doc.timeline && !it.tags.nosync);
+    let replacements = others.filter(|it| {
+        it.is_streaming() && it.timeline == primary.doc.timeline && it.tags.allows_sync()
+    });
     let needed = view.settings.sync.node_count as usize;
     // The member keys may be stale, so they only postpone the decision.
     let may_be_replaced = replacements.count() >= needed
@@ -163,6 +164,18 @@ mod tests {
             .build();
         assert!(!super::applies(&view, now.mono));
         assert!(super::applies(&view, now.mono + Duration::from_secs(2)));
+    }
+
+    #[test]
+    fn a_member_with_sync_priority_zero_is_no_replacement() {
+        let case = replica()
+            .with_view(|v| v.settings.sync.mode = SyncMode::Quorum)
+            .with_server(|s| s.streaming = false)
+            .with_member("c", |doc| {
+                doc.replication_state = Some("streaming".into());
+                doc.tags.sync_priority = Some(0);
+            });
+        assert!(applies(case));
     }
 
     #[test]

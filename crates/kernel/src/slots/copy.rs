@@ -246,9 +246,8 @@ fn has_streaming_replacement(view: &View, cluster: &Cluster) -> bool {
         .members
         .values()
         .filter(|member| member.name != view.me.name && !is_leader(&member.name));
-    others.any(|Member { doc, .. }| {
-        doc.is_running() && doc.is_streaming() && doc.tags.sync_rank() > 0
-    })
+    others
+        .any(|Member { doc, .. }| doc.is_running() && doc.is_streaming() && doc.tags.allows_sync())
 }
 
 /// No slots exist after a clone or a rewind, so the leader's slots are installed before the first

@@ -49,7 +49,7 @@ impl View {
             .flat_map(|it| it.other_members(&self.me.name));
         let standbys = others
             .map(|it| &it.doc)
-            .filter(|it| it.is_operational() && it.timeline == timeline && !it.tags.nosync);
+            .filter(|it| it.is_operational() && it.timeline == timeline && it.tags.allows_sync());
         self.settings.sync_mode() != SyncMode::Off
             && self
                 .crash_recovery

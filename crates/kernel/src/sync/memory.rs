@@ -68,7 +68,7 @@ impl SyncMemory {
     /// Records a member's tags, slot name and address.
     pub fn member_read(&mut self, member: &Member, now: Instant) {
         let (name, tags) = (SyncName::from(&member.name), &member.doc.tags);
-        if tags.nosync || tags.sync_rank() <= 0 {
+        if !tags.allows_sync() {
             self.excluded_since.entry(name.clone()).or_insert(now);
         } else {
             self.excluded_since.remove(&name);

@@ -134,7 +134,7 @@ impl View {
             !key.has_member(&name.into())
                 && doc.is_running()
                 && doc.is_eligible()
-                && doc.tags.sync_rank() > 0
+                && doc.tags.allows_sync()
                 && !doc.delays_replay
         };
         let awaits = self.settings.sync_mode() == SyncMode::On

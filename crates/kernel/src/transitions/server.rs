@@ -124,7 +124,7 @@ impl View {
         let source = |name: MemberName| Source {
             rejects_connections: cluster.doc_of(&name).is_some_and(|it| !it.is_running()),
             is_substituted: synchronous().any(|it| it.replicates_from() == Some(name.as_str())),
-            is_leaving: synchronous().any(|it| it.name == name && it.doc.tags.nosync),
+            is_leaving: synchronous().any(|it| it.name == name && !it.doc.tags.allows_sync()),
             name,
         };
         let rows = self.sync.streaming_standbys(running, at);
