@@ -531,3 +531,48 @@ fn a_primary_that_boots_before_its_synchronous_standby_waits_for_it() {
     assert_eq!(agreed_standby(&cluster, primary), standby);
     assert_nothing_lost(&cluster, primary, &acks);
 }
+
+/// The title of its WAL receiver shows `streaming` only after new WAL has arrived.
+#[test]
+fn a_warm_standby_that_reconnects_to_an_idle_primary_stays_synchronous() {
+    let mut cluster = Cluster::prepare(2, long_lease());
+    let parameters = "use_slots: true\n      parameters: {max_prepared_transactions: 1}";
+    for node in &cluster.nodes {
+        edit_config_file(node, "use_slots: true", parameters);
+    }
+    // The timeout extends the wait for the standby, for slow machines.
+    let settings = json!({"synchronous_mode": true, "early_failover_timeout": 60});
+    bootstrap_with(&cluster, &settings);
+    start_with_ledger(&mut cluster);
+    await_standbys(&cluster, "pg1", &["pg2"], 0);
+    let (primary, standby) = (&cluster.nodes[0], &cluster.nodes[1]);
+    // More than 64 subtransactions keep a restarted standby from accepting sessions.
+    primary.sql(
+        "BEGIN; DO $$ BEGIN FOR n IN 1001..1100 LOOP
+           BEGIN INSERT INTO ledger VALUES (n); EXCEPTION WHEN unique_violation THEN NULL; END;
+         END LOOP; END $$; PREPARE TRANSACTION 'batch'",
+    );
+    primary.sql("CHECKPOINT");
+    cluster.await_caught_up(0, 1);
+    standby.sql("CHECKPOINT");
+    standby.kill_postgres();
+    insert_rows(primary, 1..=10);
+    eventually(PATIENCE, "the warm standby streams", || {
+        primary.sql("SELECT pg_logical_emit_message(true, '', '')");
+        let streams = standby.status()["replication_state"] == "streaming";
+        (streams && sync_standbys(&cluster) == ["pg2"]).then_some(())
+    });
+    assert!(standby.try_sql("SELECT 1").is_err(), "pg2 is a hot standby");
+
+    let mark = primary.log_mark();
+    let former = primary.sql("SELECT pid FROM pg_stat_replication").remove(0);
+    primary.sql(&format!("SELECT pg_terminate_backend({former})"));
+    // The leader judges a connection within three seconds.
+    let was_judged = format!(
+        "SELECT count(*) = 1 FROM pg_stat_replication
+         WHERE pid <> {former} AND backend_start < now() - interval '4 s'"
+    );
+    await_query(primary, &was_judged);
+    assert_eq!(primary.events_since(mark, "sync.changed"), []);
+    insert_rows(primary, 11..=20);
+}

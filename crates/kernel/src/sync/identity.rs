@@ -12,8 +12,12 @@
 //! queried every second instead, and must have all WAL that the connection has acknowledged. The
 //! member key is the weakest evidence, and never overrules the agent or PostgreSQL.
 //!
-//! A query that fails while the connection is stalled too indicates a network outage, not another
-//! receiver, and a stalled connection acknowledges nothing.
+//! A member that is configured to stream from this primary may be unable to tell whether it does:
+//! a warm standby shows that only after it has received new WAL. Such a member keeps its place for
+//! as long as it has all WAL that the connection has acknowledged.
+//!
+//! A query that fails while the connection is stalled or catching up indicates a network outage or
+//! a saturated link, not another receiver, and such a connection releases no commit.
 //!
 //! A foreign WAL receiver that connects under a member's name may have acknowledged commits in
 //! place of any listed standby. The leader reduces the key to itself, removes the name from the
@@ -46,6 +50,8 @@ pub struct Connection {
     pub is_member: bool,
     /// The position that the receiver has reported as flushed.
     pub acknowledged: Lsn,
+    /// The walsender is in state `catchup`.
+    pub is_catching_up: bool,
 }
 
 /// What the member's agent reports about a connection.
@@ -53,6 +59,8 @@ pub struct Connection {
 pub enum AgentReport {
     Confirms,
     Denies,
+    /// The member is not known to stream, but has all WAL that the connection has acknowledged.
+    Inconclusive,
     Unavailable,
     /// It is unreachable, but its member key has shown for a `ttl` that it streams from somewhere.
     PublishesStreaming,
@@ -94,12 +102,14 @@ struct Claim {
     needs_agent: bool,
     /// How often the agent has not confirmed it, and the last time.
     attempts: Option<(u32, Instant)>,
+    /// What the connection had acknowledged before the last probe was sent.
+    acknowledged_at_probe: Lsn,
     server: Option<ServerReport>,
     /// The last query of the member's PostgreSQL.
     query: Option<ServerQuery>,
     /// Since when the connection has lacked WAL without making progress.
     behind_since: Option<Instant>,
-    /// When that had last lasted too long for WAL in transit.
+    /// When that had last lasted too long for WAL in transit, or the connection was catching up.
     stalled_at: Option<Instant>,
 }
 
@@ -151,6 +161,7 @@ impl Identities {
                     agent: None,
                     needs_agent: false,
                     attempts: None,
+                    acknowledged_at_probe: connection.acknowledged,
                     server: None,
                     query: None,
                     behind_since: None,
@@ -241,6 +252,18 @@ impl Identities {
         self.claims.get(name).map(|claim| claim.since)
     }
 
+    /// Records that the member's agent is about to be probed.
+    pub fn probe_sent(&mut self, name: &SyncName) {
+        if let Some(claim) = self.claims.get_mut(name) {
+            claim.acknowledged_at_probe = claim.connection.acknowledged;
+        }
+    }
+
+    /// The position that the member must report to the last probe, if the connection is its own.
+    pub fn acknowledged_at_probe(&self, name: &SyncName) -> Option<Lsn> {
+        Some(self.claims.get(name)?.acknowledged_at_probe)
+    }
+
     /// The result of a probe that was sent at `probed_at`. It takes effect with the next
     /// observation, which shows whether the member had connected in addition to a foreign receiver.
     pub fn probed(
@@ -255,10 +278,11 @@ impl Identities {
         else {
             return;
         };
-        let count = claim
-            .attempts
+        // An inconclusive report is valid only until the next commit, so it causes no backoff.
+        let count = (claim.attempts)
+            .filter(|_| report != AgentReport::Inconclusive)
             .map_or(1, |(count, _)| count.saturating_add(1));
-        claim.needs_agent |= report == AgentReport::Denies;
+        claim.needs_agent |= matches!(report, AgentReport::Denies | AgentReport::Inconclusive);
         (claim.agent, claim.attempts) = (Some(report), Some((count, now)));
     }
 
@@ -317,7 +341,8 @@ impl Claim {
         let since = self
             .behind_since
             .filter(|_| acknowledged == self.connection.acknowledged);
-        let is_stalled = since.is_some_and(|since| at >= since + SERVER_QUERY_DELAY);
+        let is_stalled = connection.is_catching_up
+            || since.is_some_and(|since| at >= since + SERVER_QUERY_DELAY);
         Self {
             connection: connection.clone(),
             behind_since: (acknowledged < position).then(|| since.unwrap_or(at)),
@@ -347,6 +372,7 @@ impl Claim {
             _ if self.contested || (self.connection.lacks_slot && !is_new) => Standing::Foreign,
             _ if self.is_confirmed() => Standing::Verified,
             _ if self.is_refuted() => Standing::Foreign,
+            _ if self.agent == Some(AgentReport::Inconclusive) => Standing::Pending,
             Some(ServerReport::Receives) if !self.needs_agent => Standing::Verified,
             _ if self.agent == Some(AgentReport::PublishesStreaming) && !self.needs_agent => {
                 Standing::Verified

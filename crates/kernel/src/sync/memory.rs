@@ -156,6 +156,7 @@ impl SyncMemory {
                 lacks_slot: slot.is_some_and(|slot| slot.active_pid != Some(sender.pid)),
                 is_member: own_slot.is_some(),
                 acknowledged: sender.flushed.unwrap_or_default(),
+                is_catching_up: sender.state == "catchup",
                 name,
             }
         };

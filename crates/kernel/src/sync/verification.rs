@@ -90,30 +90,35 @@ pub(crate) fn queried(
 /// Applies the responses to the probes that were sent at `probed_at`.
 pub(crate) fn responded(view: &mut View, reports: &[PeerReport], probed_at: Instant, now: Instant) {
     for report in reports {
-        let agent = agent_report(view, report, now);
+        let agent = agent_report(view, report, probed_at, now);
         let name = SyncName::from(&report.name);
         view.sync.identities.probed(&name, agent, probed_at, now);
     }
 }
 
-fn agent_report(view: &View, report: &PeerReport, now: Instant) -> AgentReport {
+fn agent_report(view: &View, report: &PeerReport, probed_at: Instant, now: Instant) -> AgentReport {
     let member = view
         .cluster
         .get()
         .and_then(|it| it.members.get(&report.name));
     let key_shows_streaming = member.is_some_and(|it| it.doc.is_streaming());
-    let since = view
-        .sync
-        .identities
-        .connected_since(&SyncName::from(&report.name));
+    let (identities, name) = (&view.sync.identities, SyncName::from(&report.name));
+    let since = identities.connected_since(&name);
     match &report.response {
         PeerResponse::Status(status) => {
             let own_address = MemberDoc::endpoint_of(&view.me.conn_url);
             // Patroni and older releases do not report their upstream.
             let from_here = status.upstream.is_none() || status.upstream == own_address;
+            let may_stream = from_here
+                && (status.upstream.is_some() || status.streams.is_none())
+                && status.timeline == view.serving().and_then(|primary| primary.timeline);
+            let has_acknowledged_wal =
+                Some(status.position) >= identities.acknowledged_at_probe(&name);
             match status.streams.unwrap_or(key_shows_streaming) && from_here {
                 // The member may stream under another name, beside a receiver that uses its own.
                 true if status.recovery_parameters_outdated => AgentReport::Unavailable,
+                false if may_stream && has_acknowledged_wal => AgentReport::Inconclusive,
+                false if may_stream && status.observed_at < probed_at => AgentReport::Unavailable,
                 // An older health check describes an earlier connection, or its absence.
                 _ if Some(status.observed_at) < since => AgentReport::Unavailable,
                 true => AgentReport::Confirms,

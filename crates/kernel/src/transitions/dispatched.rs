@@ -185,7 +185,10 @@ impl View {
         if let Some(lease) = upkeep.read_lease {
             self.leader_lease.requested(lease, now);
         }
-        if let Some((round, _)) = &upkeep.verify_standbys {
+        if let Some((round, peers)) = &upkeep.verify_standbys {
+            for peer in peers {
+                self.sync.identities.probe_sent(&(&peer.name).into());
+            }
             self.requests.round_begins(*round);
             self.requests.verification = Some(TrackedRequest::new(*round, now));
         }

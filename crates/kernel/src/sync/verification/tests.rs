@@ -224,6 +224,39 @@ fn the_only_connection_is_foreign_unless_the_member_streams_from_this_primary() 
     }
 }
 
+/// A warm standby shows that it streams only after it has received new WAL.
+fn not_yet_streaming(position: u64) -> PeerResponse {
+    let PeerResponse::Status(status) = streams_from("a") else {
+        panic!("no status");
+    };
+    PeerResponse::Status(PeerStatus {
+        streams: Some(false),
+        position: Lsn(position),
+        ..status
+    })
+}
+
+#[test]
+fn a_member_that_has_all_acknowledged_wal_is_not_excluded_for_an_unknown_state() {
+    let mut leader = Leader::new(SyncMode::On);
+    leader.observes(&[7]).probes(not_yet_streaming(1000));
+    for _ in 0..5 {
+        assert!(!leader.observes(&[7]).excludes_member());
+        leader.queries(None);
+        assert!(!leader.excludes_member() && !leader.is_verified());
+    }
+}
+
+#[test]
+fn a_member_in_an_unknown_state_is_excluded_once_it_lacks_acknowledged_wal() {
+    let mut leader = Leader::new(SyncMode::On);
+    leader.observes(&[7]).probes(not_yet_streaming(1000));
+    leader.commits(2000).observes(&[7]);
+    leader.now.mono = leader.now.mono + Duration::from_millis(500);
+    leader.probes(not_yet_streaming(1000)).observes(&[7]);
+    assert!(leader.excludes_member() && leader.blames_another_client());
+}
+
 #[test]
 fn a_member_that_may_stream_under_another_name_confirms_nothing() {
     let response = PeerResponse::Status(PeerStatus {
