@@ -94,6 +94,7 @@ mod tests {
             sync_state: "async".to_owned(),
             sync_priority: 0,
             pid,
+            sent: None,
             written: None,
             flushed: None,
             replayed: None,

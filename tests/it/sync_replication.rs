@@ -526,7 +526,8 @@ fn a_primary_that_boots_before_its_synchronous_standby_waits_for_it() {
 
     cluster.nodes[primary].await_event_since(mark, "role.changed", |it| it["to"] == "primary");
     let names = cluster.nodes[primary].sql("SHOW synchronous_standby_names");
-    assert_eq!(names, [name(&cluster, standby)]);
+    let listed = StandbyNames::read(&names[0]).names;
+    assert_eq!(listed, [name(&cluster, standby).as_str().into()].into());
     cluster.nodes[standby].start();
     assert_eq!(agreed_standby(&cluster, primary), standby);
     assert_nothing_lost(&cluster, primary, &acks);

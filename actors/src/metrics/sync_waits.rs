@@ -97,6 +97,7 @@ mod tests {
             sync_state: "sync".into(),
             sync_priority: 1,
             pid: name.len() as u32,
+            sent: None,
             written: Some(Lsn(flushed)),
             flushed: Some(Lsn(flushed)),
             replayed: None,

@@ -30,6 +30,8 @@ pub enum Mutant {
     SiteIgnored,
     /// A failing leader applies `maximum_lag_on_failover` to its synchronous standbys.
     LagLimitOnStepDown,
+    /// A standby is listed although it may be ahead on a former timeline.
+    DivergedStandbyAdmitted,
     Early(EarlyFault),
 }
 

@@ -22,12 +22,13 @@
 //! primary, the driver calls [`ReadyMemory::forget`].
 //!
 //! Before a promotion, [`before_promotion`] is called in the same way. An election uses
-//! [`may_race`] and [`votes`].
+//! [`may_race`] and [`votes`]. The planner does not see which names are pending (`admission`).
 //!
 //! Reading order: [`state`] (the quorum arithmetic), [`priority`] and [`quorum`] (the two modes,
 //! generic so that `tests/sync_planner.rs` can check every state), then [`view`](SyncView),
 //! [`ready`](ReadyMemory), [`eligible()`], [`next_step`], [`before_promotion`], [`may_race`].
 
+pub(crate) mod admission;
 pub mod duty;
 mod eligible;
 mod fencing_vote;

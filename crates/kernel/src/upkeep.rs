@@ -10,7 +10,7 @@ use crate::report::history;
 use crate::report::member::{checkpoint_pending, member_doc};
 use crate::state::requests::TrackedRequest;
 use crate::state::update::ViewUpdate;
-use crate::sync::{SyncStep, Waiting, duty, verification};
+use crate::sync::{SyncStep, Waiting, admission, duty, verification};
 use crate::verdict::Verdict;
 use crate::{Action, Upkeep, View, checkpoint, cluster_operation, early, poolers, registry, slots};
 use alloc::boxed::Box;
@@ -640,8 +640,8 @@ impl<'v> UpkeepPlanner<'v> {
     fn observe_each_second(&mut self) {
         let view = self.view;
         let seen = view.postgres.when().unwrap_or_default();
-        let due =
-            view.requests.observe.map_or(seen, |asked| asked.max(seen)) + duty::SYNC_POLL_INTERVAL;
+        let interval = admission::poll_interval(view, self.now).unwrap_or(duty::SYNC_POLL_INTERVAL);
+        let due = view.requests.observe.map_or(seen, |asked| asked.max(seen)) + interval;
         if self.now < due {
             self.wake(due)
         } else {

@@ -102,6 +102,7 @@ impl World {
             flush_lag_ms: None,
             names: data.names.clone().unwrap_or_default(),
             ends_at: None,
+            switch_point: None,
         });
         self.trace.count("happened:foreign receiver connected");
         self.trace.line(self.now, || {

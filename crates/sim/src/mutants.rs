@@ -43,6 +43,7 @@
 //! QueriesOutrankReplay      L10          sessions that block replay are never terminated
 //! DownStatementIgnored      L11          an operator cannot state that the primary is down
 //! LagLimitOnStepDown        L10          a failing leader rejects a lagging synchronous standby
+//! DivergedStandbyAdmitted   S5, S3       a standby that is ahead on a former timeline is listed
 //! ```
 
 use crate::faults::Fault;
@@ -87,7 +88,7 @@ pub enum InjectedBug {
 }
 
 /// Every injected bug, by its command-line name.
-pub const ALL: [(&str, InjectedBug); 40] = [
+pub const ALL: [(&str, InjectedBug); 41] = [
     ("NoMargin", InjectedBug::Kernel(Mutant::NoMargin)),
     (
         "PromoteWithoutLock",
@@ -172,6 +173,10 @@ pub const ALL: [(&str, InjectedBug); 40] = [
     (
         "LagLimitOnStepDown",
         InjectedBug::Kernel(Mutant::LagLimitOnStepDown),
+    ),
+    (
+        "DivergedStandbyAdmitted",
+        InjectedBug::Kernel(Mutant::DivergedStandbyAdmitted),
     ),
 ];
 
@@ -262,7 +267,9 @@ impl InjectedBug {
                 Fault::SlowLink,
             ],
             Self::Kernel(Mutant::SiteIgnored) => &crate::sites::FAULTS,
-            Self::BlindToSyncKey | Self::CountsReplayed => &[
+            Self::BlindToSyncKey
+            | Self::CountsReplayed
+            | Self::Kernel(Mutant::DivergedStandbyAdmitted) => &[
                 Fault::NodeDeath,
                 Fault::Isolation,
                 Fault::PeerCut,
@@ -304,6 +311,9 @@ impl InjectedBug {
         match self {
             Self::Kernel(Mutant::NamesBeforeKey) | Self::BlindToSyncKey => {
                 setup.synchronous(&[SyncMode::On])
+            }
+            Self::Kernel(Mutant::DivergedStandbyAdmitted) => {
+                setup.synchronous(&[SyncMode::On, SyncMode::Quorum])
             }
             Self::Kernel(Mutant::RollbackIgnored) => Setup::rolling_back(seed),
             Self::Kernel(Mutant::SiteIgnored) => Setup::with_sites(seed),

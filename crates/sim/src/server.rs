@@ -515,7 +515,11 @@ impl World {
             .nodes
             .iter()
             .position(|node| node.me.name.as_str() == host);
-        match upstream.filter(|u| self.can_stream(n, *u)) {
+        match upstream.filter(|u| self.can_connect(n, *u)) {
+            Some(upstream) if !self.is_on_history_of(n, upstream) => {
+                self.connect_diverged(n, upstream);
+                self.receiver_retry(n, 1000, 5000);
+            }
             Some(upstream) => {
                 if self.nodes[upstream].pg.in_recovery {
                     self.trace.count("happened:cascading replication");
@@ -527,9 +531,13 @@ impl World {
         }
     }
 
-    /// Streaming requires that the standby is on the upstream's history, can reach the upstream,
-    /// and has a slot there.
-    fn can_stream(&self, n: usize, upstream: usize) -> bool {
+    fn is_on_history_of(&self, n: usize, upstream: usize) -> bool {
+        let data = |node: usize| self.nodes[node].pg.data.as_ref();
+        (data(n).zip(data(upstream))).is_some_and(|(here, there)| here.is_within(there))
+    }
+
+    /// The standby must be able to reach the upstream, and have a slot there.
+    fn can_connect(&self, n: usize, upstream: usize) -> bool {
         let (theirs, ours) = (&self.nodes[upstream], &self.nodes[n]);
         let (Some(there), Some(here)) = (&theirs.pg.data, &ours.pg.data) else {
             return false;
@@ -543,7 +551,7 @@ impl World {
         let slot_is_free = there.slots.contains(&ours.me.name.slot_name())
             && !theirs.pg.sync.senders.iter().any(is_taken);
         let slot = !self.setup.settings.use_slots || here.omits_slot || slot_is_free;
-        serves && slot && self.net.both(End::Node(n), End::Node(upstream)) && here.is_within(there)
+        serves && slot && self.net.both(End::Node(n), End::Node(upstream))
     }
 
     /// Sends the WAL of node `n` to its standbys.

@@ -37,6 +37,8 @@ pub struct Sender {
     pub names: StandbyNames,
     /// The simulation time at which this process detects that its standby has disconnected.
     pub ends_at: Option<u64>,
+    /// The end of the former timeline, if the standby has diverged and still requests that one.
+    pub switch_point: Option<u64>,
 }
 
 /// A commit that is waiting for synchronous standbys.
@@ -58,6 +60,8 @@ pub struct SyncRep {
     /// `synchronous_standby_names` as the checkpointer has read it. If it is empty, commits do not
     /// wait.
     pub in_force: StandbyNames,
+    /// The highest position that a diverged standby has acknowledged. No commit below it waits.
+    pub falsely_released: u64,
 }
 
 impl SyncRep {
@@ -129,15 +133,14 @@ impl SyncRep {
 
 impl Sender {
     fn is_listed(&self, names: &[MemberName]) -> bool {
-        self.names
-            .names
-            .contains(&SyncName::from(&names[self.standby]))
+        self.names.admits(&SyncName::from(&names[self.standby]))
     }
 }
 
 impl Postgres {
     /// The synchronous replication state that a health check reports.
     pub fn seen_sync(&self, names: &[MemberName], now: u64) -> (Vec<WalSender>, SyncReport) {
+        let wal_end = self.data.as_ref().map(|data| data.wal_end);
         let sender = |sender: &Sender| {
             let at = sender.flushed.map(Lsn);
             WalSender {
@@ -148,6 +151,7 @@ impl Postgres {
                 sync_state: self.sync.state(sender, names).to_owned(),
                 sync_priority: 0,
                 pid: sender.pid,
+                sent: sender.switch_point.or(wal_end).map(Lsn),
                 written: at,
                 flushed: at,
                 replayed: at,
@@ -223,6 +227,7 @@ mod tests {
             flush_lag_ms: None,
             names: names.clone(),
             ends_at: None,
+            switch_point: None,
         };
         let senders = flushed.iter().map(sender).collect();
         SyncRep {

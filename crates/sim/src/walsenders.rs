@@ -3,6 +3,7 @@
 //! checkpointer has reloaded. When its standby acknowledges WAL, a walsender releases commits
 //! according to the `synchronous_standby_names` that it has read itself.
 
+use crate::archive::SEGMENT_BYTES;
 use crate::checkers::exemptions::Exemption;
 use crate::network::End;
 use crate::postgres::{Proc, Receiver};
@@ -15,6 +16,8 @@ use pgherd_types::MemberName;
 pub const RELOAD_DELAY_MAX_MS: u64 = 100;
 /// The number of concurrent clients. Each one waits for its commit.
 const CLIENTS: usize = 8;
+/// How long the walsender of a diverged standby is visible.
+const DIVERGED_SENDER_MS: u64 = 200;
 
 impl World {
     /// The member names, by node index.
@@ -34,9 +37,10 @@ impl World {
             .as_ref()
             .and_then(|data| data.names.clone())
             .unwrap_or_default();
+        let senders = &mut server.sync.senders;
+        senders.retain(|sender| sender.standby != n || sender.switch_point.is_none());
         if slots {
             // A slot has one holder.
-            let senders = &mut server.sync.senders;
             senders.retain(|sender| sender.standby != n || sender.peer != Peer::Member);
         }
         let sender = Sender {
@@ -48,6 +52,7 @@ impl World {
             flush_lag_ms: None,
             names,
             ends_at: None,
+            switch_point: None,
         };
         if has_member_name {
             server.sync.senders.push(sender);
@@ -59,6 +64,48 @@ impl World {
             connection,
         });
         self.reply(n);
+    }
+
+    /// Standby `n` requests a former timeline from a primary, although it has more WAL of that
+    /// timeline. PostgreSQL accepts the request if it starts before the switch point, and takes the
+    /// standby's position for an acknowledgement.
+    pub fn connect_diverged(&mut self, n: usize, primary: usize) {
+        let (now, names) = (self.now, self.names());
+        let Some(here) = self.nodes[n].pg.data.clone() else {
+            return;
+        };
+        let pg = &mut self.nodes[primary].pg;
+        let Some(there) = pg.data.as_ref().filter(|_| pg.writable) else {
+            return;
+        };
+        let switch_point = there.end_on(here.timeline);
+        let start = here.wal_end - here.wal_end % SEGMENT_BYTES;
+        let is_former = here.system == there.system && here.timeline != there.timeline;
+        if !is_former
+            || here.has_manual_conninfo
+            || !(start + 1..here.wal_end).contains(&switch_point)
+        {
+            return;
+        }
+        self.connections += 1;
+        let senders = &mut pg.sync.senders;
+        senders.retain(|sender| sender.standby != n || sender.peer != Peer::Member);
+        senders.push(Sender {
+            standby: n,
+            peer: Peer::Member,
+            pid: self.connections,
+            flushed: Some(here.wal_end),
+            replied_at: now,
+            flush_lag_ms: None,
+            names: there.names.clone().unwrap_or_default(),
+            ends_at: Some(now + DIVERGED_SENDER_MS),
+            switch_point: Some(switch_point),
+        });
+        self.trace.count("happened:diverged standby connected");
+        if let Some(released) = pg.sync.replicated_by(self.connections, &names) {
+            pg.sync.falsely_released = pg.sync.falsely_released.max(released);
+            self.release(primary, released);
+        }
     }
 
     /// Sends the standby's flush position to its upstream.
@@ -147,7 +194,7 @@ impl World {
     pub fn commit(&mut self, n: usize, end: u64) {
         let now = self.now;
         let pg = &mut self.nodes[n].pg;
-        if pg.sync.in_force.is_none() {
+        if pg.sync.in_force.is_none() || end <= pg.sync.falsely_released {
             return self.acknowledge(n, end);
         }
         self.backends += 1;

@@ -109,6 +109,9 @@ pub struct WalSender {
     /// The process ID of the WAL sender.
     #[serde(skip)]
     pub pid: u32,
+    /// The position up to which WAL has been sent. It may still be in a socket buffer.
+    #[serde(skip)]
+    pub sent: Option<Lsn>,
     /// The positions that the standby has written, flushed and replayed.
     #[serde(skip)]
     pub written: Option<Lsn>,

@@ -30,12 +30,14 @@ impl SyncName {
     }
     /// Whether the name identifies exactly one member in both the `sync` key and
     /// `synchronous_standby_names`. It does not if it contains a comma or has surrounding
-    /// whitespace (the key is split at commas and trimmed), is `*` (any standby) or is the
+    /// whitespace (the key is split at commas and trimmed), is `*` (any standby) or is a
     /// placeholder (no standby).
     pub fn is_usable(&self) -> bool {
         let name = self.as_str();
         let plain = !name.is_empty() && name == name.trim() && !name.contains([',', '\0']);
-        plain && name != "*" && !name.eq_ignore_ascii_case(PLACEHOLDER)
+        let is_placeholder =
+            name.eq_ignore_ascii_case(PLACEHOLDER) || name.starts_with(PENDING_PREFIX);
+        plain && name != "*" && !is_placeholder
     }
 }
 
@@ -77,6 +79,10 @@ impl From<&MemberName> for SyncName {
 
 /// A name that no standby has. A primary that waits for it acknowledges no commit.
 pub const PLACEHOLDER: &str = "__patroni_strict_sync_replica_placeholder__";
+
+/// Turns a name into a placeholder that holds the standby's place in `synchronous_standby_names`,
+/// but matches no connection.
+pub const PENDING_PREFIX: &str = "__pgherd_pending__";
 
 /// `synchronous_mode`.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
@@ -249,6 +255,9 @@ pub struct StandbyNames {
     pub names: SyncNames,
     /// The list contains `*`, which matches any standby.
     pub has_star: bool,
+    /// The subset of `names` that is written with [`PENDING_PREFIX`]. Commits wait for these
+    /// standbys as if they were disconnected.
+    pub pending: SyncNames,
 }
 
 impl StandbyNames {
@@ -263,6 +272,7 @@ impl StandbyNames {
             number: count(&names),
             names,
             has_star: false,
+            pending: SyncNames::new(),
         }
     }
     /// Commits wait for any `number` of these standbys. An empty set or 0 means asynchronous
@@ -275,6 +285,7 @@ impl StandbyNames {
                 number,
                 names,
                 has_star: false,
+                pending: SyncNames::new(),
             },
         }
     }
@@ -285,6 +296,7 @@ impl StandbyNames {
             number: 1,
             names: SyncNames::from([PLACEHOLDER.into()]),
             has_star: false,
+            pending: SyncNames::new(),
         }
     }
     /// Whether replication is asynchronous.

@@ -1,7 +1,7 @@
 //! Parsing and formatting of `synchronous_standby_names`. The parser accepts PostgreSQL's full
 //! grammar; the output has one canonical form.
 
-use crate::sync::{PLACEHOLDER, StandbyNames, SyncKind, SyncName, SyncNames};
+use crate::sync::{PENDING_PREFIX, PLACEHOLDER, StandbyNames, SyncKind, SyncName, SyncNames};
 use std::fmt;
 
 /// PostgreSQL would reject the value.
@@ -17,7 +17,11 @@ impl fmt::Display for StandbyNames {
         if self.is_none() {
             return Ok(());
         }
-        let mut names: Vec<String> = self.names.iter().map(quoted).collect();
+        let spelled = |name: &SyncName| match self.pending.contains(name) {
+            true => quoted(&format!("{PENDING_PREFIX}{}", name.application_name())),
+            false => quoted(&name.application_name()),
+        };
+        let mut names: Vec<String> = self.names.iter().map(spelled).collect();
         names.sort_unstable();
         names.extend(self.has_star.then(|| "*".to_owned()));
         let (number, list) = (self.number, names.join(","));
@@ -30,8 +34,7 @@ impl fmt::Display for StandbyNames {
 }
 
 /// Quotes the name unless it is a plain identifier and not a keyword.
-fn quoted(name: &SyncName) -> String {
-    let name = &*name.application_name();
+fn quoted(name: &str) -> String {
     let begins = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
     let plain = begins
         && name
@@ -91,13 +94,16 @@ impl std::str::FromStr for StandbyNames {
             number,
             names: SyncNames::new(),
             has_star: false,
+            pending: SyncNames::new(),
         };
         for (at, token) in list.iter().enumerate() {
             match (at % 2, token) {
                 // `*` is a wildcard even when quoted.
                 (0, Token::Name(name)) if name == "*" => names.has_star = true,
                 (0, Token::Name(name) | Token::Number(name)) => {
-                    names.names.insert(name.as_str().into());
+                    let pending = name.strip_prefix(PENDING_PREFIX);
+                    names.names.insert(pending.unwrap_or(name).into());
+                    names.pending.extend(pending.map(SyncName::from));
                 }
                 (1, Token::Comma) => {}
                 _ => return Err(NotStandbyNames),
@@ -115,6 +121,17 @@ impl StandbyNames {
     /// Parses the value, treating an invalid one as empty.
     pub fn read(text: &str) -> Self {
         text.parse().unwrap_or_default()
+    }
+    /// The value after every pending standby has been admitted.
+    pub fn without_pending(self) -> Self {
+        Self {
+            pending: SyncNames::new(),
+            ..self
+        }
+    }
+    /// Whether PostgreSQL accepts the acknowledgements of this standby.
+    pub fn admits(&self, name: &SyncName) -> bool {
+        self.names.contains(name) && !self.pending.contains(name)
     }
     /// The names without the placeholder.
     pub fn known(&self) -> SyncNames {

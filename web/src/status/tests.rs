@@ -21,6 +21,7 @@ pub fn primary() -> NodeStatus {
         sync_state: "async".into(),
         sync_priority: 0,
         pid: 1,
+        sent: None,
         written: None,
         flushed: None,
         replayed: None,

@@ -18,7 +18,7 @@ use crate::verdict::Verdict;
 use crate::{LeaderLock, Reason, View, checkpoint, standby_cluster};
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, DcsWrite, Initialize, Instant, Now, Operation, RunningServer, SyncMode, Timeline,
+    Cluster, DcsWrite, Initialize, Instant, Now, Operation, RunningServer, Timeline,
 };
 
 /// Failed promotions after which the lock is released to another member.
@@ -148,24 +148,8 @@ pub fn elected(view: &View, cluster: &Cluster, running: &RunningServer, now: Ins
     let promote = Operation::Promote {
         timeline,
         min_lsn: view.promotion.elected_at_lsn,
-        switches_wal: must_switch_wal(view, running),
     };
     Verdict::start(view, now, promote, Reason::PromotedByLock { timeline })
-}
-
-/// A standby with more WAL can connect before it knows that it has diverged. PostgreSQL takes its
-/// position on the former timeline for an acknowledgement, and until the next restart no commit
-/// below that position waits for any standby. It accepts the connection only if the position is in
-/// the segment of the promotion, so commits in later segments are safe.
-///
-/// No standby is ahead of one that has the shutdown checkpoint of a handover.
-fn must_switch_wal(view: &View, running: &RunningServer) -> bool {
-    let commits_wait = view.settings.sync_mode() != SyncMode::Off || !running.sync.names.is_empty();
-    let wal_end = view.leader_change.outage.as_ref().and_then(|it| it.wal_end);
-    let has_all_wal = wal_end.is_some_and(|(timeline, checkpoint)| {
-        running.timeline == Some(timeline) && running.position() > Some(checkpoint)
-    });
-    commits_wait && !has_all_wal
 }
 
 /// A standby leader keeps the lock when its cluster is promoted, although a member that was down
@@ -294,7 +278,6 @@ mod tests {
                 Operation::Promote {
                     timeline: Timeline(2),
                     min_lsn: Lsn(0),
-                    switches_wal: false,
                 },
                 failed,
             )
@@ -332,28 +315,8 @@ mod tests {
         let expected = Operation::Promote {
             timeline: Timeline(2),
             min_lsn: Lsn(1000),
-            switches_wal: false,
         };
         assert_eq!(operation, expected);
-    }
-
-    #[test]
-    fn a_synchronous_promotion_switches_the_wal_segment_unless_no_standby_can_be_ahead() {
-        let switches = |mode, handed_over_at: Option<u64>| {
-            let (mut view, now) = replica().build();
-            view.settings.sync.mode = mode;
-            let mut cluster = view.cluster.get().unwrap().as_ref().clone();
-            cluster.leader = None;
-            if let Some(lsn) = handed_over_at {
-                (cluster.status.ended_on, cluster.status.optime) = (Some(Timeline(1)), Lsn(lsn));
-            }
-            view.read(cluster.into(), now.after(Duration::from_millis(1)));
-            super::must_switch_wal(&view, view.running().unwrap())
-        };
-        assert!(switches(SyncMode::On, None));
-        assert!(switches(SyncMode::Quorum, Some(1000)));
-        assert!(!switches(SyncMode::On, Some(880)));
-        assert!(!switches(SyncMode::Off, None));
     }
 
     #[test]

@@ -9,7 +9,7 @@
 //! there is one. The standby stops when it is in neither the key nor the parameter, or after twice
 //! `loop_wait` (at least 10 s).
 
-use super::{KeyWrite, SyncStep, before_promotion, next_step};
+use super::{KeyWrite, SyncStep, admission, before_promotion, next_step};
 use crate::View;
 use crate::state::requests::REQUEST_RETRY_INTERVAL;
 use core::time::Duration;
@@ -30,6 +30,13 @@ pub fn due(view: &View, now: Instant) -> Option<SyncStep> {
     let (cluster, running) = (view.cluster.get()?, view.controllable()?);
     if !view.leads(now) || view.operation.is_some() {
         return None;
+    }
+    let is_settled = view.sync.ordered.is_none() && !names_pending(view, now);
+    if is_settled
+        && !running.in_recovery
+        && let Some(admission) = admission::due(view, running)
+    {
+        return Some(admission);
     }
     if view.dcs_lost_since.is_some() || key_pending(view, now) {
         return release_without_dcs(view, running, now);
@@ -56,7 +63,7 @@ pub fn due(view: &View, now: Instant) -> Option<SyncStep> {
     {
         return Some(SyncStep::ForceWal);
     }
-    let step = with_member_spelling(view, step);
+    let step = with_member_spelling(view, admission::applied(view, running, step));
     if planted!(view, NamesBeforeKey)
         && let SyncStep::WriteKey(write) = &step
         && StandbyNames::read(&running.sync.names).names.len() > write.standbys.len()

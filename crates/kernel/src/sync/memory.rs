@@ -1,5 +1,6 @@
 //! Synchronous replication state that is kept between observations.
 
+use super::admission::is_admissible;
 use super::identity::{Connection, Identities};
 use super::race::remember;
 use super::ready::{ReadyMemory, StandbyRow, SyncState};
@@ -89,7 +90,7 @@ impl SyncMemory {
             return self.observation_failed();
         };
         self.primary_since.get_or_insert(at);
-        let names = StandbyNames::read(&primary.sync.names);
+        let names = StandbyNames::read(&primary.sync.names).without_pending();
         let connections = self.connections(primary);
         if self
             .identities
@@ -160,8 +161,7 @@ impl SyncMemory {
                 name,
             }
         };
-        let senders = server.walsenders.iter();
-        senders
+        admissible_senders(server)
             .filter(|sender| ["streaming", "catchup"].contains(&sender.state.as_str()))
             .map(connection)
             .collect()
@@ -183,9 +183,7 @@ impl SyncMemory {
                 name,
             }
         };
-        server
-            .walsenders
-            .iter()
+        admissible_senders(server)
             .filter(|sender| sender.state == "streaming")
             .map(row)
             .collect()
@@ -212,6 +210,13 @@ impl SyncMemory {
     pub fn commits_wait_since(&self) -> Option<Instant> {
         self.waiting.values().min().copied()
     }
+}
+
+/// The other walsenders cannot acknowledge commits, and may report positions of a former timeline.
+fn admissible_senders(server: &RunningServer) -> impl Iterator<Item = &WalSender> {
+    let names = StandbyNames::read(&server.sync.names);
+    let senders = server.walsenders.iter();
+    senders.filter(move |sender| server.in_recovery || is_admissible(server, &names, sender))
 }
 
 #[cfg(test)]

@@ -26,7 +26,10 @@ impl View {
         let (cluster, running) = (self.cluster.get()?, self.controllable()?);
         let (memory, at) = (&self.sync, self.postgres.when()?);
         let user_names = StandbyNames::read(&running.sync.user_names);
-        let names = StandbyNames::read(&running.sync.names);
+        let names = match StandbyNames::read(&running.sync.names) {
+            names if self.settings.sync_mode() == SyncMode::Off => names,
+            names => names.without_pending(),
+        };
         let mut planned = SyncView {
             me: SyncName::from(&self.me.name),
             site: self

@@ -275,6 +275,7 @@ pub(super) fn names_of(mode: SyncMode, waits: Waits<SyncName>) -> StandbyNames {
             number: count(number),
             names: waits.names,
             has_star: false,
+            pending: SyncNames::new(),
         },
     }
 }

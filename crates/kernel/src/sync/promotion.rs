@@ -9,7 +9,8 @@
 //! PostgreSQL waits for as many of them as that guarantee requires.
 //!
 //! The first commits wait for a standby whenever one is known to be alive, and for one in a
-//! preferred site if possible. [`super::grace`] limits that wait, except in strict mode.
+//! preferred site if possible. [`super::grace`] limits that wait, except in strict mode, and
+//! [`super::admission`] decides when the standby's acknowledgements count.
 
 use super::plan::{
     SyncStep, Waiting, guarantee, invalidate_in_doubt_write, key_write, names_of, switched_off,

@@ -96,7 +96,7 @@ impl Protocol {
                 kind,
                 number: waits.number.into(),
                 names: names(waits.names),
-                has_star: false,
+                ..StandbyNames::none()
             },
         }
     }

@@ -35,7 +35,7 @@ fn any_names() -> impl Strategy<Value = StandbyNames> {
         4 => text.prop_map(StandbyNames::read),
         1 => Just(StandbyNames::blocked(SyncKind::Any)),
         2 => (0..=NUMBER_MAX, prop::collection::btree_set(name(), 0..4)).prop_map(|(number, names)| StandbyNames {
-            kind: SyncKind::First, number, names, has_star: false,
+            kind: SyncKind::First, number, names, ..StandbyNames::none()
         }),
     ]
 }

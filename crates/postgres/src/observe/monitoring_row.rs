@@ -104,6 +104,7 @@ fn walsender(value: &Value) -> WalSender {
             .and_then(|n| i32::try_from(n).ok())
             .unwrap_or(0),
         pid: pid(&value["pid"]).unwrap_or(0),
+        sent: lsn_of(&value["sent"]),
         written: lsn_of(&value["written"]),
         flushed: lsn_of(&value["flushed"]),
         replayed: lsn_of(&value["replayed"]),

@@ -49,8 +49,8 @@ SELECT pg_is_in_recovery() AS in_recovery,
       (SELECT pid, query_start FROM pg_stat_activity WHERE wait_event = 'SyncRep' ORDER BY query_start LIMIT 100) AS w)
     END AS sync_waiting,
   (SELECT json_agg(json_build_object('usename', usename, 'application_name', application_name, 'client_addr', client_addr,
-     'state', state, 'sync_state', sync_state, 'sync_priority', sync_priority, 'pid', pid, 'written', write_lsn,
-     'flushed', flush_lsn, 'replayed', replay_lsn, 'replied', {reply_time},
+     'state', state, 'sync_state', sync_state, 'sync_priority', sync_priority, 'pid', pid, 'sent', sent_lsn,
+     'written', write_lsn, 'flushed', flush_lsn, 'replayed', replay_lsn, 'replied', {reply_time},
      'flush_lag_ms', round(extract(epoch FROM flush_lag) * 1000),
      'replay_lag_ms', round(extract(epoch FROM replay_lag) * 1000))) FROM pg_stat_replication
      WHERE pid <> pg_backend_pid()) AS walsenders,
@@ -137,13 +137,6 @@ pub(crate) async fn open_new(server: &Postgres) -> Result<Session, SqlError> {
 pub(crate) async fn checkpoint(server: &Postgres, timeout: Duration) -> Result<(), SqlError> {
     let session = Session::open(&server.current(), &own_address(server), timeout).await?;
     session.rows("CHECKPOINT", timeout).await.map(drop)
-}
-
-pub(crate) async fn switch_wal(server: &Postgres) -> Result<(), SqlError> {
-    let session = open(server).await?;
-    first_text(&session, "SELECT pg_catalog.pg_switch_wal()")
-        .await
-        .map(drop)
 }
 
 pub(crate) async fn resume_replay(server: &Postgres) -> Result<(), SqlError> {

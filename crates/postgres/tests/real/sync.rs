@@ -432,7 +432,7 @@ async fn names_that_are_set_on_a_standby_apply_to_the_first_commit_after_its_pro
     assert_applied(&b, SyncApply::Names(names(&["c1"]))).await;
     assert_eq!(running(&b).await.sync.names, "c1");
 
-    promote(&b.server, Timeline(2), Lsn(0), false, &free())
+    promote(&b.server, Timeline(2), Lsn(0), &free())
         .await
         .unwrap();
 
@@ -461,10 +461,17 @@ async fn a_standby_that_is_ahead_on_the_former_timeline_acknowledges_no_commit()
     })
     .await;
     replicate("INSERT INTO t SELECT generate_series(1, 10000)", &c).await;
-    assert_applied(&b, SyncApply::Names(names(&["c1"]))).await;
-    promote(&b.server, Timeline(2), Lsn(0), true, &free())
+    let mut pending = names(&["c1"]);
+    pending.pending = pending.names.clone();
+    assert_applied(&b, SyncApply::Names(pending)).await;
+    promote(&b.server, Timeline(2), Lsn(0), &free())
         .await
         .unwrap();
+    let commit = client(&b, "INSERT INTO t VALUES (0)");
+    eventually(PATIENCE, "the commit waits", async || {
+        running(&b).await.sync.waiting.pop()
+    })
+    .await;
 
     let mut upstream = b.upstream();
     upstream.has_slot = false;
@@ -476,12 +483,20 @@ async fn a_standby_that_is_ahead_on_the_former_timeline_acknowledges_no_commit()
             .then_some(())
     })
     .await;
-    let commit = client(&b, "INSERT INTO t VALUES (0)");
-    eventually(PATIENCE, "the commit waits", async || {
-        assert!(!commit.is_finished(), "no standby has the commit");
-        running(&b).await.sync.waiting.pop()
+    let (primary, sender) = eventually(PATIENCE, "the standby has replied", async || {
+        let primary = running(&b).await;
+        let sender = primary
+            .walsenders
+            .iter()
+            .find(|it| it.flushed.is_some())?
+            .clone();
+        Some((primary, sender))
     })
     .await;
+    assert!(sender.flushed > Some(primary.flushed), "{sender:?}");
+    assert!(sender.replayed > sender.sent, "{sender:?}");
+    assert_eq!(primary.sync.waiting.len(), 1, "no standby has the commit");
+    assert!(!commit.is_finished());
 }
 
 /// A backend that cannot exit blocks the shutdown checkpoint.

@@ -114,10 +114,7 @@ impl World {
         let is_connected = |sender: &&Sender| {
             let receiver = self.nodes[sender.standby].pg.receiver;
             receiver.is_some_and(|receiver| receiver.connection == sender.pid)
-                && sender
-                    .names
-                    .names
-                    .contains(&SyncName::from(&names[sender.standby]))
+                && sender.names.admits(&SyncName::from(&names[sender.standby]))
         };
         let connected = sync.senders.iter().filter(is_connected).count();
         let least = sync

@@ -10,6 +10,7 @@ fn of(kind: SyncKind, number: u32, names: &[&str], has_star: bool) -> StandbyNam
         number,
         names: names.iter().map(|n| SyncName::from(*n)).collect(),
         has_star,
+        pending: SyncNames::new(),
     }
 }
 
@@ -125,9 +126,12 @@ proptest! {
         number in 1..9u32,
         names in prop::collection::vec("[^*\u{0}]{0,12}|[a-c_$1\"]{1,6}|first|ANY", 1..5),
         has_star in any::<bool>(),
+        pending in 0..3usize,
     ) {
         let kind = if any { SyncKind::Any } else { SyncKind::First };
-        let names = StandbyNames { kind, number, names: names.iter().map(|n| n.as_str().into()).collect(), has_star };
+        let names: SyncNames = names.iter().map(|n| n.as_str().into()).collect();
+        let pending = names.iter().take(pending).cloned().collect();
+        let names = StandbyNames { kind, number, names, has_star, pending };
         prop_assert_eq!(names.to_string().parse(), Ok(names));
     }
 

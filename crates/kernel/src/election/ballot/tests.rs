@@ -283,7 +283,6 @@ fn a_promotion_waits_for_the_sync_state_and_a_changed_key_restarts_the_election(
         operation: Operation::Promote {
             timeline: Timeline(2),
             min_lsn: pgherd_types::Lsn(0),
-            switches_wal: false,
         },
         fence: Some(Instant::from_millis(85_000)),
     };
@@ -362,6 +361,7 @@ fn a_primary_in_a_synchronous_mode_plans_one_step_at_a_time() {
         sync_state: "async".into(),
         sync_priority: 0,
         pid,
+        sent: None,
         written: Some(Lsn(1000)),
         flushed: Some(Lsn(1000)),
         replayed: Some(Lsn(1000)),
