@@ -113,6 +113,14 @@ fn facts(kernel: &Node, status: &NodeStatus, now: Instant) -> Vec<Fact> {
         ),
         fact("sync", sync(kernel), age(read_at)),
     ];
+    if let Some(deadline) = kernel.last_standby_deadline(now) {
+        let value = json!({
+            "name": deadline.standby.as_str(),
+            "dropped_in_ms": millis(now.until(deadline.at)),
+            "cause": deadline.cause.as_str(),
+        });
+        facts.push(fact("last_sync_standby", value, None));
+    }
     if let Some(round) = evidence.peers {
         facts.push(fact(
             "peers",

@@ -32,6 +32,8 @@ pub enum Mutant {
     LagLimitOnStepDown,
     /// A standby is listed although it may be ahead on a former timeline.
     DivergedStandbyAdmitted,
+    /// The wait for the last synchronous standby does not depend on its progress.
+    StandbyProgressIgnored,
     Early(EarlyFault),
 }
 

@@ -38,6 +38,7 @@ mod memory;
 mod observed;
 mod plan;
 pub mod priority;
+mod progress;
 mod promotion;
 pub mod quorum;
 mod race;
@@ -52,6 +53,7 @@ mod view;
 
 pub use eligible::{Eligible, eligible};
 pub use fencing_vote::{FencingVote, Tally, key_of_new_leader, tally};
+pub use grace::{DeadlineCause, StandbyDeadline};
 pub use memory::SyncMemory;
 pub use plan::{KeyWrite, SyncStep, Waiting, next_step};
 pub use promotion::before_promotion;

@@ -103,6 +103,7 @@ impl World {
             names: data.names.clone().unwrap_or_default(),
             ends_at: None,
             switch_point: None,
+            is_catching_up: false,
         });
         self.trace.count("happened:foreign receiver connected");
         self.trace.line(self.now, || {

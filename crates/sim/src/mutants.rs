@@ -44,6 +44,7 @@
 //! DownStatementIgnored      L11          an operator cannot state that the primary is down
 //! LagLimitOnStepDown        L10          a failing leader rejects a lagging synchronous standby
 //! DivergedStandbyAdmitted   S5, S3       a standby that is ahead on a former timeline is listed
+//! StandbyProgressIgnored    L13          the last standby is dropped while it is catching up
 //! ```
 
 use crate::faults::Fault;
@@ -88,7 +89,7 @@ pub enum InjectedBug {
 }
 
 /// Every injected bug, by its command-line name.
-pub const ALL: [(&str, InjectedBug); 41] = [
+pub const ALL: [(&str, InjectedBug); 42] = [
     ("NoMargin", InjectedBug::Kernel(Mutant::NoMargin)),
     (
         "PromoteWithoutLock",
@@ -178,6 +179,10 @@ pub const ALL: [(&str, InjectedBug); 41] = [
         "DivergedStandbyAdmitted",
         InjectedBug::Kernel(Mutant::DivergedStandbyAdmitted),
     ),
+    (
+        "StandbyProgressIgnored",
+        InjectedBug::Kernel(Mutant::StandbyProgressIgnored),
+    ),
 ];
 
 const fn early(fault: EarlyFault) -> InjectedBug {
@@ -266,6 +271,7 @@ impl InjectedBug {
                 Fault::AgentDeath,
                 Fault::SlowLink,
             ],
+            Self::Kernel(Mutant::StandbyProgressIgnored) => &[Fault::NodeDeath],
             Self::Kernel(Mutant::SiteIgnored) => &crate::sites::FAULTS,
             Self::BlindToSyncKey
             | Self::CountsReplayed
@@ -315,6 +321,7 @@ impl InjectedBug {
             Self::Kernel(Mutant::DivergedStandbyAdmitted) => {
                 setup.synchronous(&[SyncMode::On, SyncMode::Quorum])
             }
+            Self::Kernel(Mutant::StandbyProgressIgnored) => Setup::with_slow_links(seed),
             Self::Kernel(Mutant::RollbackIgnored) => Setup::rolling_back(seed),
             Self::Kernel(Mutant::SiteIgnored) => Setup::with_sites(seed),
             Self::Kernel(Mutant::RestoredTimelineIgnored) => Setup::with_restore(seed),

@@ -197,6 +197,8 @@ pub struct Postgres {
     pub attempts: u64,
     /// The simulation time of the last status update to the upstream.
     pub replied_at: u64,
+    /// Until this simulation time, a link of limited bandwidth is delivering earlier WAL.
+    pub link_busy_until: u64,
     /// Synchronous replication, as a primary.
     pub sync: SyncRep,
     /// The server hangs until this simulation time.

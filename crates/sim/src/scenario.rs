@@ -28,6 +28,7 @@ use crate::mutants::InjectedBug;
 use crate::operations::workload::Workload;
 use crate::rng::Rng;
 use crate::storage::Storage;
+use crate::slow_links::SlowLinks;
 use crate::store::Store;
 use pgherd_kernel::simulation::Mutant;
 use pgherd_types::{RewindPolicy, Settings, StandbyCluster, SyncMode, Tags};
@@ -81,6 +82,8 @@ pub struct Setup {
     pub outage_at: Option<u64>,
     /// Without it, checkpoints are short.
     pub storage: Option<Storage>,
+    /// Set in runs with limited bandwidth (L13).
+    pub slow_links: Option<SlowLinks>,
 }
 
 /// `ttl`, `loop_wait`, `retry_timeout` and the length of the fault period, in seconds.
@@ -420,6 +423,7 @@ impl Setup {
             ends_early: false,
             outage_at: None,
             storage: None,
+            slow_links: None,
         }
     }
 }

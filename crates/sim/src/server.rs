@@ -531,7 +531,7 @@ impl World {
         }
     }
 
-    fn is_on_history_of(&self, n: usize, upstream: usize) -> bool {
+    pub fn is_on_history_of(&self, n: usize, upstream: usize) -> bool {
         let data = |node: usize| self.nodes[node].pg.data.as_ref();
         (data(n).zip(data(upstream))).is_some_and(|(here, there)| here.is_within(there))
     }
@@ -569,6 +569,14 @@ impl World {
                 .is_some_and(|r| r.upstream == n && r.upstream_pid == self.nodes[n].pg.pid)
             {
                 continue;
+            }
+            if self.has_backlog(s, n) {
+                self.ship_chunk(s, n);
+                continue;
+            }
+            let senders = self.nodes[n].pg.sync.senders.iter_mut();
+            for sender in senders.filter(|sender| sender.standby == s) {
+                sender.is_catching_up = false;
             }
             let (pid, attempt) = (self.nodes[s].pg.pid, self.nodes[s].pg.attempts);
             match self.net.delay(&mut self.rng, End::Node(n), End::Node(s)) {
@@ -636,6 +644,9 @@ impl World {
         }
         self.try_enabling_hot_standby(n);
         self.reply(n);
+        if let Some(upstream) = upstream.filter(|it| *it != REMOTE && self.has_backlog(n, *it)) {
+            self.ship_chunk(n, upstream);
+        }
         if self.standbys_of(n).next().is_some() {
             self.ship(n);
         }

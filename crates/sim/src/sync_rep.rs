@@ -39,6 +39,8 @@ pub struct Sender {
     pub ends_at: Option<u64>,
     /// The end of the former timeline, if the standby has diverged and still requests that one.
     pub switch_point: Option<u64>,
+    /// The state is `catchup`, in which the standby's acknowledgements release no commit.
+    pub is_catching_up: bool,
 }
 
 /// A commit that is waiting for synchronous standbys.
@@ -133,7 +135,7 @@ impl SyncRep {
 
 impl Sender {
     fn is_listed(&self, names: &[MemberName]) -> bool {
-        self.names.admits(&SyncName::from(&names[self.standby]))
+        !self.is_catching_up && self.names.admits(&SyncName::from(&names[self.standby]))
     }
 }
 
@@ -147,7 +149,12 @@ impl Postgres {
                 usename: "replicator".to_owned(),
                 application_name: names[sender.standby].to_string(),
                 client_addr: None,
-                state: "streaming".to_owned(),
+                state: if sender.is_catching_up {
+                    "catchup"
+                } else {
+                    "streaming"
+                }
+                .to_owned(),
                 sync_state: self.sync.state(sender, names).to_owned(),
                 sync_priority: 0,
                 pid: sender.pid,
@@ -228,6 +235,7 @@ mod tests {
             names: names.clone(),
             ends_at: None,
             switch_point: None,
+            is_catching_up: false,
         };
         let senders = flushed.iter().map(sender).collect();
         SyncRep {

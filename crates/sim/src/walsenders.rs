@@ -31,6 +31,7 @@ impl World {
         let (connection, now, slots) = (self.connections, self.now, self.setup.settings.use_slots);
         let data = self.nodes[n].pg.data.as_ref();
         let has_member_name = data.is_some_and(|data| !data.has_manual_conninfo);
+        let is_catching_up = self.has_backlog(n, upstream);
         let server = &mut self.nodes[upstream].pg;
         let names = server
             .data
@@ -53,6 +54,7 @@ impl World {
             names,
             ends_at: None,
             switch_point: None,
+            is_catching_up,
         };
         if has_member_name {
             server.sync.senders.push(sender);
@@ -100,6 +102,7 @@ impl World {
             names: there.names.clone().unwrap_or_default(),
             ends_at: Some(now + DIVERGED_SENDER_MS),
             switch_point: Some(switch_point),
+            is_catching_up: false,
         });
         self.trace.count("happened:diverged standby connected");
         if let Some(released) = pg.sync.replicated_by(self.connections, &names) {

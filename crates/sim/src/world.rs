@@ -786,6 +786,7 @@ impl World {
         self.pod_deletion_tick();
         self.remote_ticks();
         self.status_replies();
+        self.slow_links_tick();
         self.foreign_receiver_tick();
         self.restore_from_archive();
         self.consume();

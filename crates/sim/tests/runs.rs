@@ -108,6 +108,12 @@ fn a_single_fault_costs_no_more_than_it_must() {
 }
 
 #[test]
+fn commits_wait_for_a_slow_standby_unless_it_is_hopelessly_far_behind() {
+    let summary = explore(1..101, 3, Setup::with_slow_links);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+}
+
+#[test]
 fn predicted_and_recommended_failovers_happen_under_a_workload() {
     let summary = explore(1..301, 3, Setup::with_outage);
     assert!(summary.failures.is_empty(), "{:#?}", summary.failures);

@@ -154,6 +154,11 @@ pub struct SyncReport {
 }
 
 impl SyncReport {
+    /// Whether `synchronous_commit` makes commits wait until a standby has replayed them.
+    pub fn waits_for_replay(&self) -> bool {
+        self.commit == "remote_apply"
+    }
+
     /// Whether `synchronous_commit` makes commits wait for the synchronous standbys.
     pub fn waits_for_standbys(&self) -> bool {
         ["on", "remote_write", "remote_apply"].contains(&self.commit.as_str())

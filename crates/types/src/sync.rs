@@ -129,6 +129,11 @@ impl SyncSettings {
     pub fn wanted(&self) -> usize {
         self.node_count.max(1) as usize
     }
+    /// Whether this lag is within `maximum_lag_on_syncnode`.
+    pub fn allows_lag(&self, bytes: u64) -> bool {
+        self.maximum_lag
+            .is_none_or(|limit| limit == 0 || bytes <= limit)
+    }
 }
 
 /// The `sync` key.

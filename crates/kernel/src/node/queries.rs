@@ -81,6 +81,11 @@ impl Node {
         duty::duplicate_names(&self.view, now)
     }
 
+    /// When commits will stop waiting for the last synchronous standby, and why.
+    pub fn last_standby_deadline(&self, now: Instant) -> Option<crate::sync::StandbyDeadline> {
+        self.view.last_standby_deadline(now)
+    }
+
     /// The status to publish. The driver adds what only it knows: the scope, the health of the DCS
     /// and the counters.
     pub fn status(&self, reason: &Reason, now: Now) -> NodeStatus {

@@ -2,9 +2,7 @@
 //! sites ([`crate::leader::sites`]) and the first synchronous standbys.
 
 use alloc::collections::BTreeSet;
-use pgherd_types::{
-    FailoverSummary, Instant, LeaderLoss, Lsn, MemberName, Stall, SyncNames, Timeline,
-};
+use pgherd_types::{FailoverSummary, Instant, LeaderLoss, Lsn, MemberName, Stall, Timeline};
 
 #[derive(Clone, Debug, Default)]
 pub struct LeaderChange {
@@ -23,11 +21,6 @@ pub struct LeaderChange {
     pub elected_at: Option<Instant>,
     /// The members that responded when this node last probed them without holding the lock.
     pub survivors: BTreeSet<MemberName>,
-    /// The members that were known to be alive at this node's last promotion, and stream WAL.
-    pub expected_standbys: SyncNames,
-    /// This node's synchronous standbys in its previous term, if no other primary has served since.
-    /// They are recorded at the election, because the promotion may have to empty the `sync` key.
-    pub retained_standbys: SyncNames,
     /// The promotion that began this node's current term as the leader.
     pub summary: Option<FailoverSummary>,
 }

@@ -157,16 +157,13 @@ fn cascades(view: &SyncView, member: &SyncMember) -> bool {
 /// Removes the candidates that lag too far behind the most advanced one, or behind the primary if
 /// there is only one candidate.
 fn within_lag(view: &SyncView, candidates: &mut Vec<Candidate<'_>>) {
-    let Some(limit) = view.settings.maximum_lag.filter(|limit| *limit > 0) else {
-        return;
-    };
     let best = candidates
         .iter()
         .map(|candidate| candidate.lsn)
         .max()
         .filter(|_| candidates.len() > 1);
     let reference = best.unwrap_or(view.position);
-    candidates.retain(|candidate| reference.ahead_of(candidate.lsn) <= limit);
+    candidates.retain(|candidate| view.settings.allows_lag(reference.ahead_of(candidate.lsn)));
 }
 
 /// Higher is better. A newly chosen standby keeps its rank even if `sync_state` does not show the

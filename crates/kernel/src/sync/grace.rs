@@ -1,62 +1,144 @@
-//! How long commits wait for a missing standby that no other one can replace.
+//! How long commits wait for a standby that no other one can replace.
 //!
 //! Continuing without it gives up both durability and automatic failover, so that needs far stronger
-//! evidence than an exchange ([`super::silence`]). A standby that has requested its removal is not
-//! waited for.
+//! evidence than an exchange ([`super::silence`]). The first matching row applies:
+//!
+//! | The standby | Deadline | Cause |
+//! | --- | --- | --- |
+//! | has requested its removal, and a replacement is expected | 6 s after the request | `Replacement` |
+//! | may not be synchronous, or keeps up | none | |
+//! | has never connected, and is not in the `sync` key | 3 s after the promotion | `NotConnected` |
+//! | would not catch up within 60 s at its speed | 10 s after it began to delay commits | `TooFarBehind` |
+//! | is catching up | 60 s after it began to delay commits | `CatchingUp` |
+//! | any other | 10 s after it last advanced | `NoProgress` |
+//!
+//! The last row also limits the two before it. A standby keeps up if it streams, responds, and is
+//! within `maximum_lag_on_syncnode`. Commits then wait for it without a deadline.
 
-use super::view::{SyncView, may_be_chosen};
+use super::view::{Presence, SyncMember, SyncView, may_be_chosen};
 use crate::View;
 use core::time::Duration;
 use pgherd_types::{Instant, SyncName};
 
-/// For a standby in the `sync` key of this or the primary's previous term. A shorter `ttl` or a longer
-/// `early_failover_timeout` replaces it, because each states how long a member may be unresponsive.
-const LAST_STANDBY_TIMEOUT: Duration = Duration::from_secs(10);
-/// For a standby that is not in the key yet, and may first need a rewind.
+/// A shorter `ttl` or a longer `early_failover_timeout` replaces it, because each states how long a
+/// member may be unresponsive.
+const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
+/// A standby that takes longer to connect after a promotion probably needs a rewind.
 pub(super) const NEW_STANDBY_TIMEOUT: Duration = Duration::from_secs(3);
+/// A walsender in state `catchup` releases no commit, so this limits the write downtime.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
+/// The standby's own wait for its removal is bounded ([`super::duty`]).
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Is a synchronous standby missing that may still return, or catch up?
-pub(super) fn applies(view: &View, planned: &SyncView, now: Instant) -> bool {
-    let limit = planned.settings.maximum_lag.filter(|limit| *limit > 0);
-    let lags = |lsn| limit.is_some_and(|limit| planned.position.ahead_of(lsn) > limit);
-    let is_awaited = |name: &SyncName| {
-        let rows = planned.rows.iter();
-        let responsive = rows.filter(|it| it.name == *name && !it.unresponsive);
-        let position = responsive.filter_map(|it| it.lsn).max();
-        let is_wanted = planned.members.get(name).is_none_or(may_be_chosen);
-        let may_return =
-            position.is_none() && deadline(view, planned, name).is_some_and(|it| now < it);
-        let may_catch_up = position.is_none_or(lags) && follows_new_primary(view, name, now);
-        is_wanted && (may_return || may_catch_up)
-    };
-    planned.chosen().iter().any(is_awaited)
+/// When commits stop waiting for a standby, unless its state changes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StandbyDeadline {
+    pub standby: SyncName,
+    pub at: Instant,
+    pub cause: DeadlineCause,
 }
 
-/// A promotion switches to a new WAL segment, which puts every standby up to one segment behind. On
-/// a slow link, a healthy standby can seem to lag or to hang until it has received that segment.
-fn follows_new_primary(view: &View, name: &SyncName, now: Instant) -> bool {
-    let is_new = (view.sync.primary_since).is_some_and(|since| now < since + LAST_STANDBY_TIMEOUT);
-    let mut senders = view.running().into_iter().flat_map(|it| &it.walsenders);
-    is_new && senders.any(|it| SyncName::from(it.application_name.as_str()) == *name)
+/// The row of the table that sets a [`StandbyDeadline`].
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum DeadlineCause {
+    Replacement,
+    NotConnected,
+    TooFarBehind,
+    CatchingUp,
+    NoProgress,
 }
 
-fn deadline(view: &View, planned: &SyncView, name: &SyncName) -> Option<Instant> {
-    let settings = &view.settings;
-    let alive_at = view.sync.responsiveness.alive_at(name);
-    let is_in_key = (planned.key.active()).is_some_and(|key| key.standbys.contains(name));
-    let is_retained = alive_at.is_none() && view.leader_change.retained_standbys.contains(name);
-    let timeout = match is_in_key || is_retained {
-        true => LAST_STANDBY_TIMEOUT
-            .min(settings.ttl)
-            .max(settings.early_failover_timeout),
-        false => NEW_STANDBY_TIMEOUT,
+impl DeadlineCause {
+    /// The identifier in `GET /explain`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Replacement => "awaiting_replacement",
+            Self::NotConnected => "not_connected",
+            Self::TooFarBehind => "too_far_behind",
+            Self::CatchingUp => "catch_up_limit",
+            Self::NoProgress => "no_progress",
+        }
+    }
+}
+
+/// The latest deadline of a synchronous standby, unless all have passed.
+pub(super) fn awaited(view: &View, planned: &SyncView, now: Instant) -> Option<StandbyDeadline> {
+    let deadlines = planned.chosen().into_iter().filter_map(|standby| {
+        let (at, cause) = deadline(view, planned, &standby, now)?;
+        (now < at).then_some(StandbyDeadline { standby, at, cause })
+    });
+    deadlines.max_by_key(|deadline| deadline.at)
+}
+
+fn deadline(
+    view: &View,
+    planned: &SyncView,
+    name: &SyncName,
+    now: Instant,
+) -> Option<(Instant, DeadlineCause)> {
+    let (memory, settings) = (&view.sync, &view.settings);
+    if let Some(requested_at) = memory.excluded_since.get(name) {
+        let at = *requested_at + REPLACEMENT_TIMEOUT;
+        return expects_replacement(view, planned, now).then_some((at, DeadlineCause::Replacement));
+    }
+    let mut rows = planned.rows.iter().filter(|row| row.name == *name);
+    if rows.any(|row| row.keeps_up(planned.position, &planned.settings)) {
+        return None;
+    }
+    let timeout = NO_PROGRESS_TIMEOUT
+        .min(settings.ttl)
+        .max(settings.early_failover_timeout);
+    let after = |since, timeout, cause| (after_own_outage(view, since, timeout), cause);
+    let progress = memory.progress.of(name);
+    let Some(progress) = progress.filter(|_| !planted!(view, StandbyProgressIgnored)) else {
+        let is_in_key = (planned.key.active()).is_some_and(|key| key.standbys.contains(name));
+        let since = memory.primary_since?;
+        return Some(match is_in_key || memory.retained.contains(name) {
+            true => after(since, timeout, DeadlineCause::NoProgress),
+            false => after(since, NEW_STANDBY_TIMEOUT, DeadlineCause::NotConnected),
+        });
     };
-    let since = alive_at.or(view.sync.primary_since)?;
-    // The time begins again after this node's own outage, unless such outages keep recurring.
+    let stalled = after(progress.advanced_at(), timeout, DeadlineCause::NoProgress);
+    let limit = CATCH_UP_TIMEOUT.max(timeout);
+    let behind = progress
+        .catch_up()
+        .map(|catch_up| match catch_up.ends_within(limit) {
+            true => after(catch_up.since, limit, DeadlineCause::CatchingUp),
+            false => after(catch_up.since, timeout, DeadlineCause::TooFarBehind),
+        });
+    Some(behind.filter(|(at, _)| *at < stalled.0).unwrap_or(stalled))
+}
+
+/// The time begins again after this node's own outage, unless such outages keep recurring.
+fn after_own_outage(view: &View, since: Instant, timeout: Duration) -> Instant {
     let resumed_at = view.outages.ended_at().unwrap_or(since);
-    let outage = resumed_at.since(since).min(settings.ttl);
+    let outage = resumed_at.since(since).min(view.settings.ttl);
     // TCP doubles its retransmission timeout, so a connection can stay silent for as long again.
-    Some(since + outage + timeout.max(outage * 3 / 2))
+    since + outage + timeout.max(outage * 3 / 2)
+}
+
+/// A replacement is expected soon if a member has just restarted, or has not reported its position
+/// yet. Waiting for it never blocks commits, because all listed standbys must still stream.
+fn expects_replacement(view: &View, planned: &SyncView, now: Instant) -> bool {
+    let streams = |name: &SyncName| {
+        let mut rows = planned.rows.iter();
+        rows.any(|row| row.name == *name && !row.unresponsive)
+    };
+    let chosen = planned.chosen();
+    let was_released = |name: &SyncName| {
+        let requested_at = view.sync.excluded_since.get(name);
+        requested_at.is_some_and(|at| now < *at + REPLACEMENT_TIMEOUT) && !chosen.contains(name)
+    };
+    let is_expected = |(name, member): (&SyncName, &SyncMember)| match member.presence {
+        Presence::Running | Presence::NotRunning => {
+            *name != planned.me && (may_be_chosen(member) || was_released(name))
+        }
+        Presence::SeenRecently | Presence::Gone => false,
+    };
+    let all_stream = planned.names.as_ref().is_some_and(|names| {
+        names.number as usize <= names.names.len() && names.names.iter().all(streams)
+    });
+    all_stream && planned.members.iter().any(is_expected)
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use super::admission::is_admissible;
 use super::identity::{Connection, Identities};
+use super::progress::StandbyProgress;
 use super::race::remember;
 use super::ready::{ReadyMemory, StandbyRow, SyncState};
 use super::silence::{Responsiveness, acknowledged_lsn};
@@ -9,7 +10,7 @@ use alloc::collections::BTreeMap;
 use alloc::{string::String, vec::Vec};
 use pgherd_types::{
     Instant, Member, Revision, RunningServer, StandbyNames, SyncKey, SyncMode, SyncName, SyncNames,
-    SyncSeen, Tags, WalSender,
+    SyncSeen, SyncSettings, Tags, WalSender,
 };
 
 #[derive(Clone, Debug, Default)]
@@ -46,6 +47,12 @@ pub struct SyncMemory {
     waiting: BTreeMap<(u32, String), Instant>,
     /// Tracks unresponsive standby connections.
     pub responsiveness: Responsiveness,
+    pub(super) progress: StandbyProgress,
+    /// The members that were known to be alive at this node's last promotion, and stream WAL.
+    pub expected: SyncNames,
+    /// This node's synchronous standbys in its previous term, if no other primary has served since.
+    /// They are recorded at the election, because the promotion may have to empty the `sync` key.
+    pub retained: SyncNames,
     /// When this server was first observed as a primary.
     pub(super) primary_since: Option<Instant>,
 }
@@ -115,10 +122,27 @@ impl SyncMemory {
             .record_losses(primary, commits_wait_since, at);
     }
 
+    /// Records how the standbys advance. Called after [`Self::observed`].
+    pub fn record_progress(
+        &mut self,
+        server: &RunningServer,
+        settings: &SyncSettings,
+        at: Instant,
+    ) {
+        if server.in_recovery {
+            return;
+        }
+        let rows = self.streaming_standbys(server, at).into_iter();
+        let keeping_up = rows.filter(|row| row.keeps_up(server.flushed, settings));
+        let names = keeping_up.map(|row| row.name).collect();
+        self.progress.observe(server, &names, at);
+    }
+
     /// An unresponsive server keeps its connections, and so they stay verified. Otherwise one that
     /// its standby has abandoned meanwhile would be taken for that of a foreign WAL receiver.
     pub fn observation_failed(&mut self) {
         self.ready.forget();
+        self.progress = StandbyProgress::default();
         (self.primary_since, self.waiting, self.responsiveness) =
             (None, BTreeMap::new(), Responsiveness::default());
     }

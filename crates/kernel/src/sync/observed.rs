@@ -1,7 +1,8 @@
 //! Builds the planner's input from this node's view.
 
-use super::grace;
-use super::view::{Presence, SyncMember, SyncView, may_be_chosen};
+use super::eligible::eligible;
+use super::grace::{self, StandbyDeadline};
+use super::view::{Presence, SyncMember, SyncView};
 use crate::View;
 use alloc::collections::BTreeMap;
 use core::time::Duration;
@@ -9,10 +10,6 @@ use pgherd_types::{
     Cluster, Instant, Member, MemberName, RunningServer, StandbyNames, SyncKey, SyncMode, SyncName,
     SyncNames, SyncSeen, SyncSettings,
 };
-
-/// A standby that requests its removal is released after this time even without a replacement,
-/// because its own wait is bounded ([`super::duty`]).
-const REPLACEMENT_STANDBY_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Replaying this much WAL is faster than the restart of a former primary.
 const REPLAY_BACKLOG_MAX_BYTES: u64 = 16 << 20;
@@ -62,14 +59,21 @@ impl View {
             reconnect_grace: false,
             expected: match memory.primary_since {
                 Some(since) if now >= since + grace::NEW_STANDBY_TIMEOUT => SyncNames::new(),
-                _ => self.leader_change.expected_standbys.clone(),
+                _ => memory.expected.clone(),
             },
             caught_up: self.caught_up_standbys(cluster, running),
             no_commits_yet: running.in_recovery,
         };
-        planned.reconnect_grace =
-            grace::applies(self, &planned, now) || self.expects_replacement(&planned, now);
+        planned.reconnect_grace = grace::awaited(self, &planned, now).is_some();
         Some(planned)
+    }
+
+    /// When this primary will continue without a synchronous standby, if it is about to.
+    pub(crate) fn last_standby_deadline(&self, now: Instant) -> Option<StandbyDeadline> {
+        let planned = self.sync_view(now).filter(|_| self.leads(now))?;
+        let may_drop = planned.settings.mode != SyncMode::Off && !planned.settings.strict;
+        let deadline = grace::awaited(self, &planned, now)?;
+        (may_drop && eligible(&planned).picked.is_empty()).then_some(deadline)
     }
 
     /// A key that refers to another system identifier or to this node's former name, that predates
@@ -90,39 +94,6 @@ impl View {
             },
             other => other.clone(),
         }
-    }
-
-    /// A synchronous standby that requests its removal is kept briefly if a replacement is expected
-    /// soon, such as a member that has just restarted or has not reported its position yet. This
-    /// never blocks commits.
-    fn expects_replacement(&self, view: &SyncView, now: Instant) -> bool {
-        let streams = |name: &SyncName| {
-            view.rows
-                .iter()
-                .any(|row| row.name == *name && !row.unresponsive)
-        };
-        let requested_release = |name: &SyncName| {
-            self.sync
-                .excluded_since
-                .get(name)
-                .is_some_and(|since| now < *since + REPLACEMENT_STANDBY_TIMEOUT)
-        };
-        let chosen = view.chosen();
-        let was_released = |name: &SyncName| requested_release(name) && !chosen.contains(name);
-        let is_expected = |(name, member): (&SyncName, &SyncMember)| match member.presence {
-            Presence::Running | Presence::NotRunning => {
-                *name != view.me && (may_be_chosen(member) || was_released(name))
-            }
-            Presence::SeenRecently | Presence::Gone => false,
-        };
-        let names = view
-            .names
-            .as_ref()
-            .filter(|names| names.number as usize <= names.names.len());
-        let all_streaming = names.is_some_and(|names| names.names.iter().all(streams));
-        all_streaming
-            && chosen.iter().any(requested_release)
-            && view.members.iter().any(is_expected)
     }
 
     /// Until when the promotion waits for a standby that could replace the former primary in the key.

@@ -8,7 +8,7 @@
 //! alone without a commit that only another one had.)
 
 use alloc::collections::BTreeMap;
-use pgherd_types::{Lsn, StandbyNames, SyncName, SyncNames};
+use pgherd_types::{Lsn, StandbyNames, SyncName, SyncNames, SyncSettings};
 
 /// `pg_stat_replication.sync_state`, in ascending order of preference for mode `on`.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -49,6 +49,16 @@ pub struct StandbyRow {
     pub verified: bool,
     /// The standby has stopped acknowledging WAL.
     pub unresponsive: bool,
+}
+
+impl StandbyRow {
+    /// Does the standby respond, and is it within the lag limit of the primary's `position`?
+    pub(super) fn keeps_up(&self, position: Lsn, settings: &SyncSettings) -> bool {
+        !self.unresponsive
+            && self
+                .lsn
+                .is_some_and(|lsn| settings.allows_lag(position.ahead_of(lsn)))
+    }
 }
 
 /// The proven standbys. Not persisted, so it is empty when the agent starts.

@@ -30,8 +30,6 @@ const STANDBY_REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 pub struct Responsiveness {
     /// By walsender PID.
     connections: BTreeMap<u32, Connection>,
-    /// By name, because a standby that keeps reconnecting may still make no progress.
-    progress: BTreeMap<SyncName, (Lsn, Instant)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -79,7 +77,9 @@ impl Responsiveness {
         let connections = primary.walsenders.iter().map(connection).collect();
         let were_all_lost = self.are_all_lost();
         self.connections = connections;
-        let outage_has_ended = were_all_lost && !self.are_all_lost();
+        if !were_all_lost || self.are_all_lost() {
+            return;
+        }
         for sender in primary
             .walsenders
             .iter()
@@ -93,26 +93,13 @@ impl Responsiveness {
             else {
                 continue;
             };
-            if outage_has_ended {
-                (connection.behind, connection.lost_at) =
-                    (connection.behind.map(|(position, _)| (position, at)), None);
-            }
-            if let Some(position) = acknowledged_lsn(&primary.sync, sender) {
-                let last = self.progress.entry(name).or_insert((position, at));
-                if position > last.0 || connection.behind.is_none() {
-                    *last = (position, at);
-                }
-            }
+            (connection.behind, connection.lost_at) =
+                (connection.behind.map(|(position, _)| (position, at)), None);
         }
     }
 
     fn are_all_lost(&self) -> bool {
         self.connections.values().all(|it| it.lost_at.is_some())
-    }
-
-    /// When a synchronous standby last had all WAL, or made progress.
-    pub fn alive_at(&self, name: &SyncName) -> Option<Instant> {
-        self.progress.get(name).map(|(_, at)| *at)
     }
 
     /// Called after `observe`.

@@ -150,7 +150,7 @@ impl View {
         if !self.leads(now.mono) {
             let change = &mut self.leader_change;
             (change.elected_at, change.summary) = (None, None);
-            change.retained_standbys.clear();
+            self.sync.retained.clear();
             return;
         }
         let Some(server) = self.postgres.get().and_then(|it| it.serving()) else {
@@ -161,9 +161,9 @@ impl View {
         } else if server.in_recovery {
             if self.leader_change.elected_at.is_none() {
                 self.leader_change.elected_at = Some(now.mono);
-                self.leader_change.retained_standbys = retained_standbys(self, cluster);
+                self.sync.retained = retained_standbys(self, cluster);
             }
-            self.leader_change.expected_standbys = expected_standbys(self, cluster, now.mono);
+            self.sync.expected = expected_standbys(self, cluster, now.mono);
         } else if let Some(timeline) = server.timeline {
             let outage = self.leader_change.outage.take();
             if let Some(elected_at) = self.leader_change.elected_at.take() {
@@ -201,7 +201,7 @@ fn expected_standbys(view: &View, cluster: &Cluster, now: Instant) -> SyncNames 
         .filter(|name| is_alive(name))
         .map(SyncName::from)
         .filter(streams)
-        .chain(change.retained_standbys.iter().cloned())
+        .chain(view.sync.retained.iter().cloned())
         .filter(|name| !view.peers.has_left(name.member()))
         .collect()
 }

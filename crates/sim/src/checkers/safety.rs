@@ -24,6 +24,7 @@ impl World {
         self.check_operation();
         self.check_cost();
         self.check_planned_pause();
+        self.check_slow_standby();
         self.check_deadlines();
     }
 

@@ -1,3 +1,4 @@
+use super::DeadlineCause;
 use crate::Observation;
 use crate::sync::{SyncStep, next_step, testing::key};
 use crate::testing::*;
@@ -109,10 +110,10 @@ fn a_retained_standby_gets_ten_seconds_although_the_key_was_emptied() {
         .build();
     let applies_after = |view: &crate::View, seconds| {
         let planned = view.sync_view(now.mono).unwrap();
-        super::applies(view, &planned, now.mono + Duration::from_secs(seconds))
+        super::awaited(view, &planned, now.mono + Duration::from_secs(seconds)).is_some()
     };
     assert!(!applies_after(&view, 3));
-    view.leader_change.retained_standbys = ["b".into()].into();
+    view.sync.retained = ["b".into()].into();
     assert!(applies_after(&view, 9) && !applies_after(&view, 10));
 }
 
@@ -154,7 +155,9 @@ fn a_new_primary_waits_ten_seconds_for_a_connected_standby_without_progress() {
     let (view, now) = behind("streaming", "b", None).build();
     let mut planned = view.sync_view(now.mono).unwrap();
     planned.rows[0].unresponsive = true;
-    let after = |seconds| super::applies(&view, &planned, now.mono + Duration::from_secs(seconds));
+    let after = |seconds| {
+        super::awaited(&view, &planned, now.mono + Duration::from_secs(seconds)).is_some()
+    };
     assert!(after(9) && !after(10));
 }
 
@@ -162,4 +165,95 @@ fn a_new_primary_waits_ten_seconds_for_a_connected_standby_without_progress() {
 fn a_restarted_agent_does_not_choose_a_lagging_standby() {
     let case = behind("streaming", "", Some(1 << 20));
     assert_eq!(step_after(case, 0), SyncStep::Nothing);
+}
+
+const MB: u64 = 1 << 20;
+
+/// The primary is 400 MB ahead of `b`, and a commit waits. `update` changes the walsender in each
+/// second. Returns the second in which `b` is dropped, and the last cause.
+fn dropped(
+    state: &str,
+    level: &str,
+    update: impl Fn(&mut WalSender, u64),
+) -> Option<(u64, DeadlineCause)> {
+    let case = behind(state, "b", Some(MB)).with_server(|server| {
+        (server.flushed, server.sync.commit) = (Lsn(400 * MB), level.into());
+        server.sync.waiting = vec![(1, "began".into())];
+    });
+    let mut postgres = case.postgres.clone();
+    let (mut view, start) = case.build();
+    let mut cause = None;
+    for second in 0..100 {
+        let at = start.mono + Duration::from_secs(second);
+        let Server::Running(server) = &mut postgres.server else {
+            panic!("PostgreSQL is not running");
+        };
+        update(&mut server.walsenders[0], second);
+        postgres.observed_at = at;
+        let now = Now { mono: at, ..start };
+        view.apply(Observation::Postgres(Arc::new(postgres.clone())), now);
+        let mut planned = view.sync_view(at).unwrap();
+        // The identity of the connection has its own tests.
+        planned.foreign.clear();
+        if !matches!(next_step(&planned), SyncStep::Wait(_)) {
+            return Some((second, cause?));
+        }
+        cause = super::awaited(&view, &planned, at).map(|deadline| deadline.cause);
+    }
+    None
+}
+
+fn receives(megabytes: impl Fn(u64) -> u64) -> impl Fn(&mut WalSender, u64) {
+    move |sender, second| {
+        let position = Some(Lsn(1000 + megabytes(second) * MB));
+        (sender.written, sender.flushed) = (position, position);
+        sender.replayed = Some(Lsn(1000));
+    }
+}
+
+#[test]
+fn a_standby_is_dropped_ten_seconds_after_it_last_advanced() {
+    for state in ["catchup", "streaming"] {
+        let stalls = receives(|second| 12 * second.min(30));
+        let result = dropped(state, "on", stalls);
+        assert_eq!(result, Some((40, DeadlineCause::NoProgress)), "{state}");
+    }
+}
+
+#[test]
+fn wal_that_is_only_sent_is_no_progress() {
+    let sends = |sender: &mut WalSender, second| sender.sent = Some(Lsn(second * MB));
+    assert_eq!(dropped("catchup", "on", sends).unwrap().0, 10);
+}
+
+#[test]
+fn receiving_a_segment_again_is_progress() {
+    let rewrites = |sender: &mut WalSender, second: u64| {
+        sender.flushed = Some(Lsn(399 * MB));
+        sender.written = Some(Lsn((384 + second.min(14)) * MB));
+    };
+    assert_eq!(dropped("catchup", "on", rewrites).unwrap().0, 24);
+}
+
+#[test]
+fn a_standby_that_keeps_reconnecting_does_not_advance() {
+    let reconnects = |sender: &mut WalSender, second: u64| {
+        sender.pid = u32::try_from(second).unwrap();
+        sender.written = Some(Lsn((390 + second % 2 * 9) * MB));
+    };
+    assert_eq!(dropped("catchup", "on", reconnects).unwrap().0, 10);
+}
+
+#[test]
+fn the_wait_for_a_standby_that_is_far_behind_is_bounded() {
+    let slow = dropped("catchup", "on", receives(|second| 2 * second));
+    assert_eq!(slow, Some((10, DeadlineCause::TooFarBehind)));
+    let never_done = receives(|second| (8 * second).min(340 + second));
+    assert_eq!(dropped("catchup", "on", never_done).unwrap().0, 60);
+}
+
+#[test]
+fn with_remote_apply_the_speed_of_replay_applies() {
+    let result = dropped("streaming", "remote_apply", receives(|second| 12 * second));
+    assert_eq!(result, Some((10, DeadlineCause::TooFarBehind)));
 }

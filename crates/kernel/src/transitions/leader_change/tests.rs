@@ -386,7 +386,7 @@ fn a_responding_standby_is_expected_although_its_member_key_has_expired() {
     let (mut view, now) = case.build();
     cluster.members.retain(|name, _| name.as_str() == "a");
     view.read(Arc::new(cluster), now);
-    assert_eq!(view.leader_change.expected_standbys, ["b".into()].into());
+    assert_eq!(view.sync.expected, ["b".into()].into());
 }
 
 #[test]
