@@ -1,14 +1,17 @@
 //! When writes outrank the queries on a standby.
 //!
 //! While replay waits for a query, the startup process does not reload its configuration, start a
-//! WAL receiver, or complete a promotion. If the cluster waits for one of these, the sessions that
-//! block replay are terminated. At all other times `max_standby_streaming_delay` applies.
+//! WAL receiver, or complete a promotion. If the cluster waits for one of these, or commits
+//! wait for replay itself, the sessions that block replay are terminated. At all other times
+//! `max_standby_streaming_delay` applies.
 
 use crate::View;
 use crate::eligibility::facts::Facts;
 use crate::sync::duty;
 use core::time::Duration;
-use pgherd_types::{Cluster, Instant, Member, Role, RunningServer, SyncMode, SyncName, Tags};
+use pgherd_types::{
+    Cluster, Instant, Member, Role, RunningServer, StandbyNames, SyncMode, SyncName, Tags,
+};
 
 /// A switchover that names no candidate first gets this long to find one that is replaying.
 const CANDIDATE_SEARCH_TIME: Duration = Duration::from_secs(2);
@@ -17,7 +20,26 @@ const REPLACEMENT_TIME: Duration = Duration::from_secs(2);
 
 /// Whether sessions that block replay must be terminated now.
 pub fn applies(view: &View, now: Instant) -> bool {
-    blocks_writes(view, now) || awaits_promotion(view)
+    blocks_writes(view, now) || awaits_promotion(view) || commits_await_replay(view)
+}
+
+/// With `remote_apply` every commit waits for replay. At any level, a new primary admits a standby
+/// only after it has replayed the start of the new timeline.
+fn commits_await_replay(view: &View) -> bool {
+    let leader = view
+        .cluster
+        .get()
+        .and_then(|cluster| cluster.leader_member());
+    let names = leader.and_then(|leader| leader.doc.sync_names.as_deref());
+    let me = SyncName::from(&view.me.name);
+    let is_pending = names.is_some_and(|names| StandbyNames::read(names).pending.contains(&me));
+    let is_remote_apply = view
+        .serving()
+        .is_some_and(|standby| standby.sync.waits_for_replay());
+    (is_pending || is_remote_apply)
+        && view.settings.sync_mode() != SyncMode::Off
+        && !view.settings.pause
+        && duty::is_waited_for(view)
 }
 
 /// The first commit on the member that is being promoted may need this standby, which can follow
@@ -176,6 +198,21 @@ mod tests {
                 doc.tags.sync_priority = Some(0);
             });
         assert!(applies(case));
+    }
+
+    #[test]
+    fn replay_has_priority_while_commits_wait_for_it() {
+        let applies_with = |level: &str, standby, names: &str| {
+            let case = replica()
+                .with_sync_standbys(SyncMode::On, 0, &[standby])
+                .with_member("b", |doc| doc.sync_names = Some(names.into()))
+                .with_server(|server| server.sync.commit = level.into());
+            applies(case)
+        };
+        assert!(applies_with("remote_apply", "a", "a"));
+        assert!(!applies_with("remote_apply", "c", "c"));
+        assert!(!applies_with("on", "a", "a"));
+        assert!(applies_with("on", "a", "__pgherd_pending__a"));
     }
 
     #[test]
