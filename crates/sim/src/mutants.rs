@@ -43,7 +43,7 @@
 //! QueriesOutrankReplay      L10          sessions that block replay are never terminated
 //! DownStatementIgnored      L11          an operator cannot state that the primary is down
 //! LagLimitOnStepDown        L10          a failing leader rejects a lagging synchronous standby
-//! DivergedStandbyAdmitted   S5, S3       a standby that is ahead on a former timeline is listed
+//! DivergedStandbyAdmitted   S14          a standby that is ahead on a former timeline is listed
 //! StandbyProgressIgnored    L13          the last standby is dropped while it is catching up
 //! ```
 
@@ -271,11 +271,11 @@ impl InjectedBug {
                 Fault::AgentDeath,
                 Fault::SlowLink,
             ],
-            Self::Kernel(Mutant::StandbyProgressIgnored) => &[Fault::NodeDeath],
+            Self::Kernel(Mutant::DivergedStandbyAdmitted | Mutant::StandbyProgressIgnored) => {
+                &[Fault::NodeDeath]
+            }
             Self::Kernel(Mutant::SiteIgnored) => &crate::sites::FAULTS,
-            Self::BlindToSyncKey
-            | Self::CountsReplayed
-            | Self::Kernel(Mutant::DivergedStandbyAdmitted) => &[
+            Self::BlindToSyncKey | Self::CountsReplayed => &[
                 Fault::NodeDeath,
                 Fault::Isolation,
                 Fault::PeerCut,
@@ -318,9 +318,7 @@ impl InjectedBug {
             Self::Kernel(Mutant::NamesBeforeKey) | Self::BlindToSyncKey => {
                 setup.synchronous(&[SyncMode::On])
             }
-            Self::Kernel(Mutant::DivergedStandbyAdmitted) => {
-                setup.synchronous(&[SyncMode::On, SyncMode::Quorum])
-            }
+            Self::Kernel(Mutant::DivergedStandbyAdmitted) => Setup::with_standby_ahead(seed),
             Self::Kernel(Mutant::StandbyProgressIgnored) => Setup::with_slow_links(seed),
             Self::Kernel(Mutant::RollbackIgnored) => Setup::rolling_back(seed),
             Self::Kernel(Mutant::SiteIgnored) => Setup::with_sites(seed),

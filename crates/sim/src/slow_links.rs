@@ -82,6 +82,32 @@ impl Setup {
             ..Self::focused(seed, None, &[Fault::NodeDeath])
         }
     }
+
+    /// The primary fails while one standby receives WAL late, so the other one may be ahead.
+    pub fn with_standby_ahead(seed: u64) -> Self {
+        let rng = &mut Rng::new(seed ^ 0x00A4_EAD0);
+        let mut setup = Self::with_slow_links(seed);
+        (setup.nodes, setup.slow_links) = (3, None);
+        (setup.settings.sync.strict, setup.write_bytes) = (rng.permille(300), 2_000);
+        let planned = |at, fault, target, lasts| PlannedFault {
+            at,
+            fault,
+            target,
+            lasts: Some(lasts),
+        };
+        let late = FaultTarget::Node(rng.pick(&[1, 2]));
+        let failed_at = SETTLED_AT + rng.range(200, 1_500);
+        setup.faults = vec![
+            planned(SETTLED_AT, Fault::SlowLink, late, 1_500),
+            planned(
+                failed_at,
+                Fault::NodeDeath,
+                FaultTarget::Leader,
+                rng.range(3_000, 40_000),
+            ),
+        ];
+        setup
+    }
 }
 
 impl Data {

@@ -107,6 +107,7 @@ impl World {
         self.trace.count("happened:diverged standby connected");
         if let Some(released) = pg.sync.replicated_by(self.connections, &names) {
             pg.sync.falsely_released = pg.sync.falsely_released.max(released);
+            self.check_release(primary, released);
             self.release(primary, released);
         }
     }

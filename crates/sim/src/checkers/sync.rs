@@ -72,6 +72,23 @@ impl World {
         }
     }
 
+    /// S14: a primary releases commits only up to a position that a standby has of its timeline.
+    pub fn check_release(&mut self, n: usize, released: u64) {
+        let data = |node: usize| self.nodes[node].pg.data.as_ref();
+        let Some(timeline) = data(n).map(|primary| primary.timeline) else {
+            return;
+        };
+        let mut standbys = (0..self.nodes.len())
+            .filter(|node| *node != n)
+            .filter_map(data);
+        if !standbys.any(|standby| standby.end_on(timeline) >= released) {
+            self.fail(format!(
+                "S14: n{} releases commits up to {released:#x} of timeline {timeline}, which no standby has",
+                n + 1
+            ));
+        }
+    }
+
     /// Suspends the quorum guarantee after an operator action.
     pub fn suspend_guarantee(&mut self) {
         self.checks.guarantee.holds = false;
