@@ -44,7 +44,7 @@
 //! DownStatementIgnored      L11          an operator cannot state that the primary is down
 //! LagLimitOnStepDown        L10          a failing leader rejects a lagging synchronous standby
 //! DivergedStandbyAdmitted   S14          a standby that is ahead on a former timeline is listed
-//! StandbyProgressIgnored    L13          the last standby is dropped while it is catching up
+//! StandbyProgressIgnored    L15          the last standby is dropped while it is catching up
 //! ```
 
 use crate::faults::Fault;

@@ -27,8 +27,8 @@ use crate::faults::{self, Fault, FaultTarget, PlannedFault};
 use crate::mutants::InjectedBug;
 use crate::operations::workload::Workload;
 use crate::rng::Rng;
-use crate::storage::Storage;
 use crate::slow_links::SlowLinks;
+use crate::storage::Storage;
 use crate::store::Store;
 use pgherd_kernel::simulation::Mutant;
 use pgherd_types::{RewindPolicy, Settings, StandbyCluster, SyncMode, Tags};
@@ -82,7 +82,7 @@ pub struct Setup {
     pub outage_at: Option<u64>,
     /// Without it, checkpoints are short.
     pub storage: Option<Storage>,
-    /// Set in runs with limited bandwidth (L13).
+    /// Set in runs with limited bandwidth (L15).
     pub slow_links: Option<SlowLinks>,
 }
 

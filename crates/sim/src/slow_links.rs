@@ -1,4 +1,4 @@
-//! Runs in which a bulk load reaches the standbys over links of limited bandwidth (L13).
+//! Runs in which a bulk load reaches the standbys over links of limited bandwidth (L15).
 //!
 //! A walsender that starts behind the primary is in state `catchup`, and releases no commit until it
 //! has sent all WAL.
@@ -185,7 +185,7 @@ impl World {
         }
     }
 
-    /// L13: commits wait for a standby that will soon have caught up, but not for any other.
+    /// L15: commits wait for a standby that will soon have caught up, but not for any other.
     pub(crate) fn check_slow_standby(&mut self) {
         let (Some(links), Some(n)) = (self.limited_links(), self.serving()) else {
             return;
@@ -200,10 +200,10 @@ impl World {
             };
             if sync.in_force.is_none() && !links.awaits_rewind && sync.senders.iter().any(receives)
             {
-                self.fail("L13: commits do not wait for a standby that is catching up".to_owned());
+                self.fail("L15: commits do not wait for a standby that is catching up".to_owned());
             }
         } else if has_standby && all_catch_up && self.now > oldest + COMMIT_WAIT_MAX_MS {
-            self.fail("L13: commits wait for a standby that is hopelessly far behind".to_owned());
+            self.fail("L15: commits wait for a standby that is hopelessly far behind".to_owned());
         }
     }
 }
