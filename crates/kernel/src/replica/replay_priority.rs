@@ -205,6 +205,11 @@ mod tests {
         let applies_with = |level: &str, standby, names: &str| {
             let case = replica()
                 .with_sync_standbys(SyncMode::On, 0, &[standby])
+                .with_cluster(|cluster| {
+                    if let pgherd_types::SyncSeen::Valid(key) = &mut cluster.sync {
+                        key.leader = Some("b".into());
+                    }
+                })
                 .with_member("b", |doc| doc.sync_names = Some(names.into()))
                 .with_server(|server| server.sync.commit = level.into());
             applies(case)

@@ -238,6 +238,9 @@ fn a_leader_hands_over_only_to_eligible_members() {
     );
 }
 
+/// After a failover, either standby may be ahead of the new primary.
+const PENDING_NAMES: &str = "ANY 1 (__pgherd_pending__b,__pgherd_pending__c)";
+
 #[test]
 fn a_promotion_waits_for_the_sync_state_and_a_changed_key_restarts_the_election() {
     let elected = || {
@@ -247,13 +250,13 @@ fn a_promotion_waits_for_the_sync_state_and_a_changed_key_restarts_the_election(
         case.with_view(|v| v.leadership.reserve(Some(Timeline(2))))
     };
     let decision = check(elected(), "Hold", "PreparingSynchronous");
-    let names = StandbyNames::read("ANY 1 (b,c)");
+    let names = StandbyNames::read(PENDING_NAMES);
     assert_eq!(
         decision.upkeep.sync.map(|(_, order)| order),
         Some(SyncApply::Names(names.clone()))
     );
     let named =
-        || elected().with_server(|s| (s.sync.names, s.sync.managed) = ("ANY 1 (b,c)".into(), true));
+        || elected().with_server(|s| (s.sync.names, s.sync.managed) = (PENDING_NAMES.into(), true));
     let decision = check(named(), "Hold", "PreparingSynchronous");
     let written = decision.upkeep.writes.iter().find_map(|w| {
         if let DcsWrite::Sync(w) = w {
@@ -452,7 +455,7 @@ fn the_key_is_rewritten_before_a_renamed_member_is_promoted() {
     let case = key(
         mode(
             replica()
-                .with_server(|server| server.sync.names = "ANY 1 (b,c)".into())
+                .with_server(|server| server.sync.names = PENDING_NAMES.into())
                 .locked(),
             SyncMode::Quorum,
         ),
