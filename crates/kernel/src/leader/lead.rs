@@ -1,7 +1,7 @@
 //! This node holds the leader lock and PostgreSQL is running.
 
 use crate::election::race::peers_to_probe;
-use crate::election::ranking::{Rank, rank};
+use crate::election::ranking::{Rank, awaits_position, rank};
 use crate::eligibility::conditions::{
     AWAITING_CONNECTION, cannot_set_sync_standbys, unfenced_primary,
 };
@@ -9,6 +9,7 @@ use crate::eligibility::facts::Facts;
 use crate::leader::{deadline, disk, sites, stale_data, switchover, terminating};
 use crate::lineage::timelines::{self, follows_source, unused_timeline};
 use crate::replica::blocked_replay;
+use crate::state::peers::PROBE_INTERVAL;
 use crate::state::update::ViewUpdate;
 use crate::steps::{
     probe_once, reacquire, refusal, release_once, start_unless_failing, write_once,
@@ -18,11 +19,14 @@ use crate::verdict::Verdict;
 use crate::{LeaderLock, Reason, View, checkpoint, standby_cluster};
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, DcsWrite, Initialize, Instant, Now, Operation, RunningServer, Timeline,
+    Cluster, DcsWrite, Initialize, Instant, Now, Operation, PeerReport, PeerResponse,
+    RunningServer, Timeline,
 };
 
 /// Failed promotions after which the lock is released to another member.
 const PROMOTIONS_MAX: u32 = 3;
+/// How long the promotion of a standby cluster waits for a member whose position is unknown.
+const POSITION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The primary holds the lock. Only routine upkeep is needed unless it has to step down.
 pub fn leading(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) -> Verdict {
@@ -123,11 +127,8 @@ pub fn elected(view: &View, cluster: &Cluster, running: &RunningServer, now: Ins
         .unwrap_or(Timeline(1));
     let used = timelines::of_source(view).map_or(mine, |it| it.max(mine));
     let Some(timeline) = view.leadership.reservation().filter(|it| *it > used) else {
-        // A member key may be `loop_wait` old.
-        let peers = peers_to_probe(view, cluster, now);
-        let probed_at = view.peers.round().map(|round| round.requested_at);
-        if follows_source(view) && !peers.is_empty() && probed_at < view.leader_change.elected_at {
-            return probe_once(view, peers, now, Reason::AskingPeers);
+        if let Some(verdict) = await_positions(view, cluster, now) {
+            return verdict;
         }
         if let Some(reason) = member_ahead(view, running, now) {
             return release_once(view, now, None, reason);
@@ -150,6 +151,31 @@ pub fn elected(view: &View, cluster: &Cluster, running: &RunningServer, now: Ins
         min_lsn: view.promotion.elected_at_lsn,
     };
     Verdict::start(view, now, promote, Reason::PromotedByLock { timeline })
+}
+
+/// A standby leader compares its position with current ones, because a member key may be `loop_wait`
+/// old. A member that has just started needs a moment to find the end of its WAL.
+fn await_positions(view: &View, cluster: &Cluster, now: Instant) -> Option<Verdict> {
+    let peers = peers_to_probe(view, cluster, now);
+    let elected_at = view.leader_change.elected_at?;
+    if !follows_source(view) || peers.is_empty() {
+        return None;
+    }
+    if let Some(round) = view
+        .peers
+        .round()
+        .filter(|it| it.requested_at >= elected_at)
+    {
+        let is_unknown = |report: &PeerReport| matches!(&report.response, PeerResponse::Status(it) if awaits_position(it, elected_at));
+        if now >= elected_at + POSITION_TIMEOUT || !round.reports.iter().any(is_unknown) {
+            return None;
+        }
+        let again_at = round.requested_at + PROBE_INTERVAL;
+        if now < again_at {
+            return Some(Verdict::hold_until(Reason::AskingPeers, again_at));
+        }
+    }
+    Some(probe_once(view, peers, now, Reason::AskingPeers))
 }
 
 /// A standby leader keeps the lock when its cluster is promoted, although a member that was down

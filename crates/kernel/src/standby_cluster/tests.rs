@@ -527,6 +527,7 @@ fn a_standby_leader_is_not_promoted_beside_an_eligible_member_with_more_wal() {
     assert_eq!(action(said(1001)), "Release");
     assert_eq!(action(later_timeline), "Release");
     assert_eq!(action(ineligible), "Write ReserveTimeline");
+    assert_eq!(action(said(0)), "Hold", "its position is not known yet");
 }
 
 #[test]
