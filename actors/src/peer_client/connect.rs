@@ -2,6 +2,7 @@
 //! member or the network has caused.
 
 use pgherd_http_client::resolver::Resolver;
+use pgherd_http_client::small_segments;
 use std::io::{Error, ErrorKind, Result};
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -30,12 +31,8 @@ pub async fn connect(resolver: &Resolver, host: &str, port: u16) -> Result<TcpSt
         .await
         .map_err(|it| local(it.cause()))?
     {
-        match TcpStream::connect((address, port)).await {
-            Ok(stream) => {
-                // A request must not wait for the ACK of the TLS handshake's last message.
-                let _ = stream.set_nodelay(true);
-                return Ok(stream);
-            }
+        match small_segments::connect((address, port).into()).await {
+            Ok(stream) => return Ok(stream),
             Err(error) if is_remote(&error) => remote_error = Some(error),
             Err(error) => local_cause = error.to_string(),
         }
