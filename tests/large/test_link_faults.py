@@ -30,9 +30,10 @@ def create_cluster(layout: str, home: Path, pgherd: Product, network: Network) -
     return InitCluster(home, pgherd, 2 if layout == "witness" else 3, network)
 
 
-@pytest.mark.parametrize("layout", ["three", "witness", "external"])
+@pytest.mark.parametrize("layout", ["three", "witness", "external", "strict"])
 def test_commits_resume_within_ttl_when_large_packets_vanish(scratch_dir: Path, pgherd: Product, layout: str) -> None:
-    with Network() as network, running(create_cluster(layout, scratch_dir, pgherd, network), {}) as cluster:
+    dynamic = {"synchronous_mode_strict": layout == "strict"}
+    with Network() as network, running(create_cluster(layout, scratch_dir, pgherd, network), dynamic) as cluster:
         impact = measure(cluster, LARGE_PACKET_LOSS)
     print(f"\n{impact}")
     assert (impact.lost_commits, impact.operator_needed) == (0, "")

@@ -92,6 +92,7 @@ pub(super) fn severity(reason: &Reason) -> log::Level {
         | Reason::RestartCalledOff { .. }
         | Reason::WatchdogUnusable
         | Reason::SteppingDownUnresponsive
+        | Reason::SteppingDownFailedLink
         | Reason::RestartingStalled { .. }
         | Reason::SteppingDownStalled { .. }
         | Reason::DiskHangs { .. }

@@ -4,6 +4,7 @@ pub mod archiving;
 pub mod candidates;
 pub mod deadline;
 pub mod disk;
+mod failed_link;
 pub mod failsafe;
 pub mod handover;
 pub mod lead;

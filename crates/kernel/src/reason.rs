@@ -501,6 +501,9 @@ pub enum Reason {
     /// The leader's PostgreSQL has neither served nor made progress for `ttl` seconds, and is being
     /// stopped for a failover.
     SteppingDownStalled { state: &'static str },
+    /// In strict mode, the leader's WAL has reached none of its standbys for half of `ttl`, and it
+    /// is being stopped for a failover.
+    SteppingDownFailedLink,
     /// The leader's disk has been unresponsive for `disk_stall_timeout`, and the leader lets its
     /// lease expire if another member can take over.
     DiskHangs { disk: DiskUse },

@@ -6,7 +6,7 @@ use crate::eligibility::conditions::{
     AWAITING_CONNECTION, cannot_set_sync_standbys, unfenced_primary,
 };
 use crate::eligibility::facts::Facts;
-use crate::leader::{deadline, disk, sites, stale_data, switchover, terminating};
+use crate::leader::{deadline, disk, failed_link, sites, stale_data, switchover, terminating};
 use crate::lineage::timelines::{self, follows_source, unused_timeline};
 use crate::replica::blocked_replay;
 use crate::state::peers::PROBE_INTERVAL;
@@ -67,6 +67,9 @@ pub fn leading(view: &View, cluster: &Cluster, running: &RunningServer, at: Now)
         return verdict;
     }
     if let Some(verdict) = disk::refuses_writes(view, now) {
+        return verdict;
+    }
+    if let Some(verdict) = failed_link::step_down_if_blocked(view, running, now) {
         return verdict;
     }
     if let Some(verdict) = terminating::request_switchover(view, cluster, now) {

@@ -31,6 +31,8 @@ pub enum Cause {
     UnresponsiveWithCommits,
     /// A start or a promotion has made no progress for `ttl`. Holds its description.
     Stalled(&'static str),
+    /// In strict mode, the leader's WAL reaches no standby.
+    FailedLink,
     /// Logins fail with a system error even after a restart.
     Broken,
     /// An operator has requested a failover while PostgreSQL does not serve.
@@ -106,6 +108,8 @@ impl Cause {
                 (Eligible, HandOver(Handover::Unresponsive), Reason::SteppingDownUnresponsive, Continue),
             Self::Stalled(state) =>
                 (Eligible, Abort, Reason::SteppingDownStalled { state }, Continue),
+            Self::FailedLink =>
+                (WithHealthyDisk, Abort, Reason::SteppingDownFailedLink, Continue),
             Self::Broken =>
                 (WithHealthyDisk, ShutDown, Reason::SteppingDownStalled { state: Reason::BROKEN }, Continue),
             Self::Requested =>

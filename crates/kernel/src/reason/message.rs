@@ -403,6 +403,11 @@ impl Reason {
                 "PostgreSQL {state}; restarting it",
                 hint = "see the PostgreSQL log"
             ),
+            Self::SteppingDownFailedLink => err!(
+                "commits are blocked because no standby receives this primary's WAL, although \
+                 the standbys respond; stopping PostgreSQL to fail over",
+                hint = "check the MTU of this node's network link"
+            ),
             Self::SteppingDownUnresponsive => err!(
                 "PostgreSQL is not responding and another member is eligible for promotion; \
                  stopping PostgreSQL to fail over",

@@ -230,6 +230,12 @@ impl SyncMemory {
             .collect()
     }
 
+    /// Since when WAL has reached no member, although several are waiting for it.
+    pub fn wal_undelivered_since(&self, primary: &RunningServer, at: Instant) -> Option<Instant> {
+        let is_member = |name: &SyncName| self.tags.get(name).is_some_and(Tags::allows_sync);
+        self.progress.undelivered_since(primary, is_member, at)
+    }
+
     /// When the oldest waiting commit began to wait.
     pub fn commits_wait_since(&self) -> Option<Instant> {
         self.waiting.values().min().copied()

@@ -14,6 +14,9 @@ use pgherd_types::{
     millis,
 };
 
+/// A reply that is seen this soon after a standby last advanced may be the one that reported it.
+const REPLY_DELAY_MAX: Duration = Duration::from_secs(2);
+
 /// By name, because a standby that keeps reconnecting may still make no progress.
 #[derive(Clone, Debug, Default)]
 pub struct StandbyProgress(BTreeMap<SyncName, Progress>);
@@ -48,6 +51,26 @@ impl CatchUp {
 impl StandbyProgress {
     pub(super) fn of(&self, name: &SyncName) -> Option<&Progress> {
         self.0.get(name)
+    }
+
+    /// Since when none of these standbys has advanced, if at least two are connected, lack WAL, and
+    /// have replied since.
+    pub(super) fn undelivered_since(
+        &self,
+        primary: &RunningServer,
+        is_member: impl Fn(&SyncName) -> bool,
+        at: Instant,
+    ) -> Option<Instant> {
+        let mut senders = current_senders(primary);
+        senders.retain(|name, _| is_member(name));
+        let advanced_at = |name| Some(self.of(name)?.advanced_at());
+        let since = senders.keys().filter_map(advanced_at).max()?;
+        let has_replied =
+            |ago_ms| at.minus(Duration::from_millis(ago_ms)) > since + REPLY_DELAY_MAX;
+        let waits_for_wal = |sender: &&&WalSender| {
+            sender.written < Some(primary.flushed) && sender.replied_ms_ago.is_some_and(has_replied)
+        };
+        (senders.values().filter(waits_for_wal).count() >= 2).then_some(since)
     }
 
     /// Records one observation of a primary. `keeping_up` are the standbys that stream, respond, and
