@@ -48,6 +48,7 @@ mod sites;
 pub mod state;
 #[cfg(test)]
 mod testing;
+mod timeline_proof;
 pub(crate) mod verification;
 mod view;
 

@@ -27,29 +27,15 @@
 //! can commit before the switch.
 
 use super::SyncStep;
+use super::timeline_proof::follows_timeline;
 use crate::View;
 use core::time::Duration;
-use pgherd_types::{Instant, RunningServer, StandbyNames, SyncMode, SyncName, Timeline, WalSender};
+use pgherd_types::{Instant, RunningServer, StandbyNames, SyncMode, SyncName, Timeline};
 
 /// How often a new primary is polled while its commits wait for an admission.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// A standby that takes longer is admitted at the next regular poll.
 const POLL_PERIOD: Duration = Duration::from_secs(5);
-
-/// Is the standby admitted, or does this connection prove that it may be?
-pub(super) fn is_admissible(
-    primary: &RunningServer,
-    names: &StandbyNames,
-    sender: &WalSender,
-) -> bool {
-    names.admits(&sender.application_name.as_str().into()) || follows_timeline(primary, sender)
-}
-
-fn follows_timeline(primary: &RunningServer, sender: &WalSender) -> bool {
-    let switch_point = primary.history.last().map(|parent| parent.switch_lsn);
-    primary.timeline == Some(Timeline(1))
-        || (switch_point < sender.replayed && sender.replayed <= sender.sent)
-}
 
 /// Was this member on the timeline whose shutdown checkpoint this standby has?
 fn ended_with_handover(view: &View, standby: &RunningServer, name: &SyncName) -> bool {

@@ -1,11 +1,11 @@
 //! Synchronous replication state that is kept between observations.
 
-use super::admission::is_admissible;
 use super::identity::{Connection, Identities};
 use super::progress::StandbyProgress;
 use super::race::remember;
 use super::ready::{ReadyMemory, StandbyRow, SyncState};
 use super::silence::{Responsiveness, acknowledged_lsn};
+use super::timeline_proof::is_admissible;
 use alloc::collections::BTreeMap;
 use alloc::{string::String, vec::Vec};
 use pgherd_types::{
