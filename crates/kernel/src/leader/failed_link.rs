@@ -65,17 +65,21 @@ mod tests {
 
     #[test]
     fn a_strict_leader_whose_wal_reaches_no_standby_steps_down() {
-        check(
-            blocked(true, 45_000, [4000, 4000]),
-            "Stop Immediate",
-            "SteppingDownFailedLink",
+        let outcome = |case: Case| {
+            let (view, now) = case.build();
+            let decision = crate::decide(&view, now);
+            format!("{}: {}", name_of(&decision.role), decision.reason.id())
+        };
+        assert_eq!(
+            outcome(blocked(true, 45_000, [4000, 4000])),
+            "Stop Immediate: SteppingDownFailedLink"
         );
         for stays in [
             blocked(true, 46_000, [4000, 4000]),
             blocked(true, 45_000, [4000, 15_000]),
             blocked(false, 45_000, [4000, 4000]),
         ] {
-            check(stays, "Hold", "LeaderWithLock");
+            assert_eq!(outcome(stays), "Hold: LeaderWithLock");
         }
     }
 }
