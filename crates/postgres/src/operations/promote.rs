@@ -7,6 +7,7 @@ use crate::config_files::restore_command::{self, HangingCommand};
 use crate::config_files::{Recovery, warm_reload};
 use crate::data_dir::contents::observe_data_directory;
 use crate::data_dir::{promotion_floor, timeline_files};
+use crate::operations::checkpoint::checkpoint;
 use crate::operations::start::start_replica;
 use crate::operations::stop::stop_fast;
 use crate::process::control::OperationControl;
@@ -33,8 +34,6 @@ use std::time::{Duration, Instant};
 const PROMOTION_POLL_INTERVAL: Duration = Duration::from_millis(15);
 /// The signal is repeated until PostgreSQL has begun the promotion.
 const SIGNAL_REPEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// The checkpoint after a promotion may take this long, because nothing waits for it.
-const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Runs the `pre_promote` script, if one is configured. It must succeed before [`promote`].
 pub fn pre_promote(server: &Postgres, control: &OperationControl) -> Outcome<()> {
@@ -245,14 +244,14 @@ fn checkpoint_in_background(server: &Arc<Postgres>) {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build();
-        let result = runtime.map(|r| r.block_on(queries::checkpoint(&server, CHECKPOINT_TIMEOUT)));
+        let result = runtime.map(|r| r.block_on(checkpoint(&server, drop)));
         // A shutdown interrupts the statement, and writes a checkpoint itself.
         let postmaster = find_postmaster(&server.options.data_dir);
         if let Ok(Err(e)) = result
             && postmaster.is_some_and(|it| it.accepts_clients())
         {
             log_warning!(
-                "checkpoint after the promotion failed: {e}",
+                "could not complete the checkpoint after the promotion: {e}",
                 hint = "run CHECKPOINT, because rewinds of other members wait for it"
             );
         }

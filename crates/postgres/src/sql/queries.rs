@@ -133,12 +133,6 @@ pub(crate) async fn open_new(server: &Postgres) -> Result<Session, SqlError> {
     Session::open(&server.current(), &own_address(server), STATEMENT_TIMEOUT).await
 }
 
-/// Runs `CHECKPOINT` and waits for it to complete.
-pub(crate) async fn checkpoint(server: &Postgres, timeout: Duration) -> Result<(), SqlError> {
-    let session = Session::open(&server.current(), &own_address(server), timeout).await?;
-    session.rows("CHECKPOINT", timeout).await.map(drop)
-}
-
 pub(crate) async fn resume_replay(server: &Postgres) -> Result<(), SqlError> {
     let session = open(server).await?;
     first_text(&session, "SELECT pg_wal_replay_resume()")
