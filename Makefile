@@ -133,7 +133,7 @@ nightly-report:
 test-explore:
 	$(TARGET)/explore/explore --seeds $(SEEDS) $(if $(FROM),--from $(FROM)) \
 		$(if $(STORE),--store $(STORE)) $(if $(OPERATIONS),--operations) $(if $(DISTURBANCES),--disturbances) \
-		$(if $(WORKLOAD),--workload) $(if $(OUTAGES),--outages)
+		$(if $(WORKLOAD),--workload) $(if $(OUTAGES),--outages) $(if $(SLOW),--slow)
 
 test-long:
 	CARGO="$(CARGO)" SEEDS=$(call seeds_or,200000) sh scripts/test-long
