@@ -121,6 +121,16 @@ pub fn elected(view: &View, cluster: &Cluster, running: &RunningServer, now: Ins
         let step = "waiting for the WAL position of a standby";
         return Verdict::hold_until(Reason::PreparingSynchronous { step }, until);
     }
+    // The approval lets this node rewrite the `sync` key, which makes a member with more WAL
+    // ineligible.
+    if view.leadership.reservation().is_none() {
+        if let Some(verdict) = await_positions(view, cluster, now) {
+            return verdict;
+        }
+        if let Some(reason) = member_ahead(view, running, now) {
+            return release_once(view, now, None, reason);
+        }
+    }
     if !view.promotion.approved {
         return run_pre_promote(view, now);
     }
@@ -130,12 +140,6 @@ pub fn elected(view: &View, cluster: &Cluster, running: &RunningServer, now: Ins
         .unwrap_or(Timeline(1));
     let used = timelines::of_source(view).map_or(mine, |it| it.max(mine));
     let Some(timeline) = view.leadership.reservation().filter(|it| *it > used) else {
-        if let Some(verdict) = await_positions(view, cluster, now) {
-            return verdict;
-        }
-        if let Some(reason) = member_ahead(view, running, now) {
-            return release_once(view, now, None, reason);
-        }
         let timeline = unused_timeline(view, cluster, mine);
         let write = DcsWrite::ReserveTimeline {
             timeline,

@@ -531,6 +531,16 @@ fn a_standby_leader_is_not_promoted_beside_an_eligible_member_with_more_wal() {
 }
 
 #[test]
+fn a_standby_leader_compares_positions_before_it_may_rewrite_the_sync_key() {
+    let case = standby(replica().locked())
+        .with_server(|it| (it.upstream, it.streaming) = (None, false))
+        .with_view(|view| view.promotion.approved = false);
+    let (mut view, now) = case.build();
+    view.apply(Observation::Settings(Settings::default()), now);
+    assert_eq!(name_of(&crate::decide(&view, now).role), "Probe");
+}
+
+#[test]
 fn the_standby_leader_deletes_a_sync_key_from_before_the_demotion() {
     let deletes = |case: Case| {
         let case = follows_remote(standby(case));
