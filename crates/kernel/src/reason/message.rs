@@ -216,11 +216,11 @@ impl Reason {
             ),
             Self::Restarting => err!("restart initiated"),
             Self::Checkpointing { progress: None } => {
-                err!("running a checkpoint before the shutdown; PostgreSQL still accepts writes")
+                err!("running a checkpoint before the shutdown, while clients stay connected")
             }
             Self::Checkpointing {
                 progress: Some(progress),
-            } => err!("PostgreSQL still accepts writes: {progress}"),
+            } => err!("clients are still connected: {progress}"),
             Self::PausingPoolers { awaits } => {
                 err!("pausing PgBouncer before PostgreSQL stops: waiting for {awaits}")
             }

@@ -7,7 +7,8 @@
 //!
 //! Before a planned stop, a standby requests its removal, and the leader selects a replacement if
 //! there is one. The standby stops when it is in neither the key nor the parameter, or after twice
-//! `loop_wait` (at least 10 s).
+//! `loop_wait` (at least 10 s). It also waits for the leader's checkpoint before a shutdown, during
+//! which the last standby cannot be released.
 
 use super::{KeyWrite, SyncStep, admission, before_promotion, next_step};
 use crate::View;
@@ -274,6 +275,11 @@ const SYNC_RELEASE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
 /// The deadline for the removal from the synchronous set; `None` if there is no need to wait.
 pub fn awaits_sync_release(view: &View, since: Instant, now: Instant) -> Option<Instant> {
+    let checkpoint = view.cluster.get().and_then(|it| it.leader_checkpoint());
+    let since = match checkpoint.is_some_and(|it| !it.is_shutdown) {
+        true => now,
+        false => since,
+    };
     let until = since + SYNC_RELEASE_TIMEOUT_MIN.max(2 * view.settings.loop_wait);
     (requests_sync_release(view) && is_waited_for(view) && now < until).then_some(until)
 }

@@ -5,6 +5,7 @@
 //!
 //! | The standby | Deadline | Cause |
 //! | --- | --- | --- |
+//! | has requested its removal, and keeps up during a [checkpoint](crate::checkpoint) | the end of the checkpoint | `Checkpoint` |
 //! | has requested its removal, and a replacement is expected | 6 s after the request | `Replacement` |
 //! | may not be synchronous, or keeps up | none | |
 //! | has never connected, and is not in the `sync` key | 3 s after the promotion | `NotConnected` |
@@ -41,6 +42,7 @@ pub struct StandbyDeadline {
 /// The row of the table that sets a [`StandbyDeadline`].
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum DeadlineCause {
+    Checkpoint,
     Replacement,
     NotConnected,
     TooFarBehind,
@@ -52,6 +54,7 @@ impl DeadlineCause {
     /// The identifier in `GET /explain`.
     pub fn as_str(self) -> &'static str {
         match self {
+            Self::Checkpoint => "awaiting_checkpoint",
             Self::Replacement => "awaiting_replacement",
             Self::NotConnected => "not_connected",
             Self::TooFarBehind => "too_far_behind",
@@ -77,12 +80,18 @@ fn deadline(
     now: Instant,
 ) -> Option<(Instant, DeadlineCause)> {
     let (memory, settings) = (&view.sync, &view.settings);
+    let mut rows = planned.rows.iter().filter(|row| row.name == *name);
+    let keeps_up = rows.any(|row| row.keeps_up(planned.position, &planned.settings));
     if let Some(requested_at) = memory.excluded_since.get(name) {
+        // An empty list releases commits only once the checkpointer has reloaded it, which it does
+        // not do during a fast checkpoint.
+        if keeps_up && (view.checkpoints.is_running() || view.checkpoints.is_awaited) {
+            return Some((now + REPLACEMENT_TIMEOUT, DeadlineCause::Checkpoint));
+        }
         let at = *requested_at + REPLACEMENT_TIMEOUT;
         return expects_replacement(view, planned, now).then_some((at, DeadlineCause::Replacement));
     }
-    let mut rows = planned.rows.iter().filter(|row| row.name == *name);
-    if rows.any(|row| row.keeps_up(planned.position, &planned.settings)) {
+    if keeps_up {
         return None;
     }
     let timeout = NO_PROGRESS_TIMEOUT
