@@ -169,6 +169,14 @@ fn a_canceled_restart_leaves_the_primary_running() {
 }
 
 #[test]
+fn a_restart_is_refused_while_the_agent_prepares_its_shutdown() {
+    let leader = Leader::with_shutdown();
+    let restart = NodeRequest::Restart(RestartRequest::default());
+    let result = crate::operator::validation::validate(&leader.view, &restart, leader.now.mono);
+    assert_eq!(result, Err(NodeRequestResult::Busy("shutdown".to_owned())));
+}
+
+#[test]
 fn a_second_request_or_an_abandoned_checkpoint_begins_the_shutdown() {
     let abandoned = Observation::Checkpoint(CheckpointReport::Abandoned);
     for observation in [Observation::ShutdownRequested, abandoned] {

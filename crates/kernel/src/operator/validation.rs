@@ -91,6 +91,9 @@ pub fn refuses_restart(view: &View) -> Option<&Error> {
 /// Checks that no operation or other request is in progress.
 pub fn not_busy(view: &View) -> Result<(), NodeRequestResult> {
     match (&view.operation, view.operator.pending()) {
+        _ if view.shutdown_requested_at.is_some() => {
+            Err(NodeRequestResult::Busy("shutdown".to_owned()))
+        }
         (Some(running), None) if ends_soon(view, running) => Ok(()),
         (Some(running), _) => Err(NodeRequestResult::Busy(
             running.operation.description().to_owned(),
