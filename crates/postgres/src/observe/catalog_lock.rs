@@ -78,7 +78,7 @@ async fn observe(server: &Arc<Postgres>, postmaster: Postmaster) -> Option<Runni
         .then_some(standby)
 }
 
-pub(super) fn has_waiting_login(postmaster: Postmaster) -> bool {
+pub(crate) fn has_waiting_login(postmaster: Postmaster) -> bool {
     let mut titles = descendants(postmaster.pid).into_iter().filter_map(title);
     titles.any(|it| {
         it.contains(" authentication waiting") || it.trim_end().ends_with(" startup waiting")

@@ -61,7 +61,7 @@ pub async fn stop_fast(server: &Postgres, control: &OperationControl) -> Outcome
     }
     scripts::before_stop(&server.current(), &server.scripts().before_stop, control);
     let mut receivers = tokio::select! {
-        receivers = WalReceivers::of(server, shutdown_timer::stall_limit(server)) => Some(receivers),
+        receivers = WalReceivers::of(server, postmaster, shutdown_timer::stall_limit(server)) => Some(receivers),
         () = hurried(control) => None,
     };
     // This check comes last, because the preceding checkpoint crashes a server whose disk is full.

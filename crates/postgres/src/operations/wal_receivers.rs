@@ -6,12 +6,13 @@
 //! standby too once another one has all WAL, because a new primary may be waiting for this server.
 //! There is nothing to send while the shutdown checkpoint is written, so that time does not count.
 
+use crate::observe::catalog_lock::has_waiting_login;
 use crate::server::Postgres;
 use crate::sql::queries;
 use crate::sql::queries::WalConnection;
 use pgherd_clock::boottime;
 use pgherd_log_once::LogOnce;
-use pgherd_postmaster::{is_process, server_processes, title};
+use pgherd_postmaster::{Postmaster, is_process, server_processes, title};
 use pgherd_process::PidFd;
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Instant, ProgressTimer};
@@ -48,10 +49,11 @@ struct Receiver {
 impl WalReceivers {
     /// Call this while the server still accepts queries. `timeout` is how long the whole shutdown
     /// may make no progress.
-    pub async fn of(server: &Postgres, timeout: Duration) -> Self {
+    pub async fn of(server: &Postgres, postmaster: Postmaster, timeout: Duration) -> Self {
         let now = boottime();
         let walsenders = walsenders(&server.options.data_dir);
-        let connections = if walsenders.is_empty() {
+        // A lock that blocks logins would also block the query.
+        let connections = if walsenders.is_empty() || has_waiting_login(postmaster) {
             BTreeMap::new()
         } else {
             connections(server).await
