@@ -9,7 +9,6 @@ use pgherd_sql_client::error::SqlError;
 use pgherd_types::err;
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
 use tokio_postgres::SimpleQueryRow;
 
 /// Everything that an observation of a running server needs. `{written}` is the position up to
