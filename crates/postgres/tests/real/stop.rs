@@ -219,26 +219,34 @@ async fn the_commit_level_is_read_after_an_immediate_shutdown_without_starting_p
     assert!(is_local().await, "an unknown level counts as local");
 }
 
-/// A primary with this many dirty buffers, and its checkpointer.
-async fn with_dirty_buffers(options: PostgresOptions, megabytes: u32) -> (TestPostgres, Pid) {
-    let primary = primary_with(options).await;
-    let rows = megabytes * 1000;
-    let fill = format!(
-        "CREATE TABLE t (filler text); ALTER TABLE t ALTER filler SET STORAGE PLAIN;
-         INSERT INTO t SELECT repeat('x', 1000) FROM generate_series(1, {rows})"
-    );
-    primary.sql(&fill).await.unwrap();
-    let query = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
-    let pid = primary.sql(query).await.unwrap()[0].parse().unwrap();
-    (primary, Pid::from_raw(pid).unwrap())
+/// A primary whose buffers can hold the data of [`dirty_buffers`].
+async fn primary_with_large_buffers(mut options: PostgresOptions) -> TestPostgres {
+    for (name, value) in [("shared_buffers", "256MB"), ("max_wal_size", "1GB")] {
+        options.parameters.insert(name.to_owned(), value.to_owned());
+    }
+    primary_with(options).await
 }
 
-/// Lets the process run for a millisecond at a time, until it has exited.
+/// Modifies 200 MB of buffers, with little WAL, and returns the checkpointer.
+async fn dirty_buffers(primary: &TestPostgres) -> Pid {
+    let fill = "CREATE TABLE t (filler text) WITH (fillfactor = 10);
+        INSERT INTO t SELECT repeat('x', 500) FROM generate_series(1, 25000)";
+    primary.sql(fill).await.unwrap();
+    let query = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
+    let pid = primary.sql(query).await.unwrap()[0].parse().unwrap();
+    Pid::from_raw(pid).unwrap()
+}
+
+/// Lets the process run for a millisecond at a time during the next five seconds.
 fn slow_down(process: Pid) -> std::thread::JoinHandle<()> {
+    kill_process(process, Signal::STOP).unwrap();
     std::thread::spawn(move || {
-        while kill_process(process, Signal::STOP).is_ok() {
-            std::thread::sleep(Duration::from_millis(200));
-            let _ = kill_process(process, Signal::CONT);
+        for _ in 0..10 {
+            let _ = kill_process(process, Signal::STOP);
+            std::thread::sleep(Duration::from_millis(500));
+            if kill_process(process, Signal::CONT).is_err() {
+                return;
+            }
             std::thread::sleep(Duration::from_millis(1));
         }
     })
@@ -253,20 +261,20 @@ async fn control_data(server: &TestPostgres) -> ControlData {
 async fn a_shutdown_checkpoint_that_advances_outlasts_the_timeout_and_reaches_the_standby() {
     let dir = TestDir::new();
     let mut of = options("a1", dir.path());
-    of.ctl_timeout = Duration::from_secs(4);
-    let (a, checkpointer) = with_dirty_buffers(of, 1).await;
+    of.ctl_timeout = Duration::from_secs(3);
+    let a = primary_with_large_buffers(of).await;
     let b = standby(&dir, "b1", &a).await;
-    let fill = "INSERT INTO t SELECT repeat('x', 1000) FROM generate_series(1, 60000)";
-    a.sql(fill).await.unwrap();
+    let checkpointer = dirty_buffers(&a).await;
 
     let (started_at, throttle) = (Instant::now(), slow_down(checkpointer));
     stop_fast(&a.server, &free()).await.unwrap();
+    let duration = started_at.elapsed();
     throttle.join().unwrap();
     let control = control_data(&a).await;
     assert_eq!(control.state, ControlState::ShutDown);
     assert!(running(&b).await.received > control.checkpoint_lsn);
     assert!(
-        started_at.elapsed() > a.server.options().ctl_timeout,
+        duration > a.server.options().ctl_timeout,
         "the checkpoint was too short for this test"
     );
 }
@@ -277,7 +285,8 @@ async fn a_shutdown_is_abandoned_if_it_stalls_or_exceeds_the_users_limit() {
         let dir = TestDir::new();
         let mut of = options("a1", dir.path());
         (of.ctl_timeout, of.stop_timeout) = (Duration::from_secs(2), user_limit);
-        let (a, checkpointer) = with_dirty_buffers(of, 60).await;
+        let a = primary_with_large_buffers(of).await;
+        let checkpointer = dirty_buffers(&a).await;
         let throttle = user_limit.map(|_| slow_down(checkpointer));
         if throttle.is_none() {
             kill_process(checkpointer, Signal::STOP).unwrap();
