@@ -142,6 +142,21 @@ fn step_after(case: Case, seconds: u64) -> SyncStep {
 }
 
 #[test]
+fn the_last_standby_is_not_released_during_a_checkpoint() {
+    let (mut view, now) = behind("streaming", "b", None)
+        .with_member("b", |doc| doc.tags.nosync = true)
+        .build();
+    let cause = |view: &crate::View| {
+        let later = now.mono + Duration::from_secs(30);
+        let planned = view.sync_view(now.mono).unwrap();
+        super::awaited(view, &planned, later).map(|deadline| deadline.cause)
+    };
+    assert_eq!(cause(&view), None);
+    view.checkpoints.requested(now.mono);
+    assert_eq!(cause(&view), Some(DeadlineCause::Checkpoint));
+}
+
+#[test]
 fn a_new_primary_waits_ten_seconds_for_its_standby_to_catch_up() {
     for (state, limit) in [("catchup", None), ("streaming", Some(1 << 20))] {
         let after = |seconds| step_after(behind(state, "b", limit), seconds);
