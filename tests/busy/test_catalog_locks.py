@@ -1,6 +1,11 @@
 """The primary fails during maintenance of a system catalog. Only a promotion releases the replayed lock."""
 
+import os
+import signal
+
 import pytest
+
+from harness.wait import wait_until
 
 from .sessions import session
 from .variants import variants
@@ -25,3 +30,16 @@ def test_a_standby_whose_logins_wait_is_promoted(cluster) -> None:
 @pytest.mark.parametrize("catalog", ["pg_db_role_setting", "pg_rewrite"])
 def test_a_lock_may_block_only_logins_or_only_queries(cluster, catalog) -> None:
     fail_over_with_lock(cluster, catalog)
+
+
+@variants("witness")
+def test_commits_resume_if_the_lock_keeps_the_only_standby_from_reconnecting(cluster) -> None:
+    primary = cluster.bootstrap()
+    (standby,) = cluster.synchronous_standbys()
+    receiver = standby.scalar("SELECT pid FROM pg_stat_wal_receiver")
+    with session(primary, "BEGIN", "LOCK TABLE pg_authid"):
+        cluster.wait_for_writes()
+        os.kill(receiver, signal.SIGTERM)
+        wait_until("the standby leads", lambda: cluster.leader() is standby, 90)
+        assert cluster.wait_for_writes() is standby
+    assert cluster.assert_recovers() is standby

@@ -5,6 +5,8 @@
 //!
 //! On a primary, a request for such a lock is enough, for example a `VACUUM FULL` that waits for
 //! `pg_dump`. Open sessions still commit, so the server is treated as rejecting the agent.
+//! That ends when commits stall: a standby cannot log in again, the agent cannot replace it, and
+//! the holder of the lock would wait for that standby forever.
 
 use crate::observe::warm_standby;
 use crate::server::control_data::has_signal_file;
@@ -12,7 +14,9 @@ use crate::server::{Postgres, accept};
 use pgherd_postmaster::{Postmaster, title};
 use pgherd_process::descendants;
 use pgherd_sql_client::error::SqlError;
-use pgherd_types::{RunningServer, err};
+use pgherd_types::{Lsn, RunningServer, err};
+use std::collections::BTreeSet;
+use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_postgres::error::SqlState;
@@ -51,8 +55,8 @@ pub(super) async fn unchanged(
         .filter(|it| it.received == wal_end)
 }
 
-/// The state of a primary whose logins wait for a lock. A hung server fails the probe, which needs
-/// no login.
+/// The state of a primary whose logins wait for a lock, and which still commits. A hung server
+/// fails the probe, which needs no login.
 pub(super) async fn blocked_primary(
     server: &Postgres,
     postmaster: Postmaster,
@@ -60,6 +64,7 @@ pub(super) async fn blocked_primary(
     let data_dir = &server.options.data_dir;
     let is_blocked = !has_signal_file(data_dir)
         && has_waiting_login(postmaster)
+        && !has_stalled_commit(server, postmaster)
         && accept::responds(data_dir).await;
     is_blocked.then(|| RunningServer {
         refuses: Some(err!(
@@ -69,6 +74,23 @@ pub(super) async fn blocked_primary(
         )),
         ..RunningServer::default()
     })
+}
+
+/// Whether a commit has waited for a synchronous standby since the previous call.
+fn has_stalled_commit(server: &Postgres, postmaster: Postmaster) -> bool {
+    let titles = descendants(postmaster.pid).into_iter().filter_map(title);
+    let waiting: BTreeSet<String> = titles.filter(|it| waits_for_standby(it)).collect();
+    let previous = mem::replace(
+        &mut *server.findings.waiting_commits.lock(),
+        waiting.clone(),
+    );
+    !previous.is_disjoint(&waiting)
+}
+
+/// The title of such a backend ends with the position of its commit record.
+fn waits_for_standby(title: &str) -> bool {
+    let suffix = title.trim_end().rsplit_once(" waiting for ");
+    suffix.is_some_and(|(_, position)| position.parse::<Lsn>().is_ok())
 }
 
 async fn observe(server: &Arc<Postgres>, postmaster: Postmaster) -> Option<RunningServer> {

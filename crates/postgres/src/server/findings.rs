@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use pgherd_postmaster::Postmaster;
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Lsn, Timeline};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
@@ -30,6 +31,8 @@ pub(crate) struct Findings {
     pub warm_wal_end: WarmWalEnd,
     /// Operations must not wait for a session while this is set.
     pub catalog_lock: CatalogLock,
+    /// The titles of the backends that waited for a standby when logins last waited for a lock.
+    pub waiting_commits: Mutex<BTreeSet<String>>,
     /// The postmaster that is known to have written its shutdown checkpoint. A stop and an
     /// observation must agree on it.
     pub archiving: Mutex<Option<Postmaster>>,
