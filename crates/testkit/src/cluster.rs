@@ -382,7 +382,7 @@ log:
     }
 
     /// Runs `pgherd` with the node's configuration and returns its standard output. The command
-    /// must succeed with empty standard error.
+    /// must succeed, and print nothing but the progress of a shutdown to standard error.
     pub fn run(&self, node: usize, arguments: &[&str]) -> String {
         self.try_run(node, arguments)
             .unwrap_or_else(|cause| panic!("pgherd {arguments:?}: {cause}"))
@@ -395,15 +395,18 @@ log:
         command.args(arguments).arg("-c").arg(node.config());
         let output = command.output().expect("run pgherd");
         let printed = String::from_utf8_lossy(&output.stdout).into_owned();
-        match output.status.success() && output.stderr.is_empty() {
+        let errors = String::from_utf8_lossy(&output.stderr);
+        match output.status.success() && errors.lines().all(is_shutdown_progress) {
             true => Ok(printed),
-            false => Err(format!(
-                "{}: {}{printed}",
-                output.status,
-                String::from_utf8_lossy(&output.stderr)
-            )),
+            false => Err(format!("{}: {errors}{printed}", output.status)),
         }
     }
+}
+
+/// A command prints these lines if a shutdown or its checkpoint takes more than a second.
+fn is_shutdown_progress(line: &str) -> bool {
+    line.contains(": PostgreSQL has been shutting down for ")
+        || line.contains(": the checkpoint before the shutdown has written ")
 }
 
 impl Drop for Cluster {
