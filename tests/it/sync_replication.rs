@@ -528,6 +528,15 @@ fn a_primary_that_boots_before_its_synchronous_standby_waits_for_it() {
     let names = cluster.nodes[primary].sql("SHOW synchronous_standby_names");
     let listed = StandbyNames::read(&names[0]).names;
     assert_eq!(listed, [name(&cluster, standby).as_str().into()].into());
+    let deadline = eventually(PATIENCE, "the leader explains the wait", || {
+        let document = cluster.nodes[primary].get("/explain")?.json();
+        let mut facts = document["facts"].as_array()?.iter();
+        let fact = facts.find(|fact| fact["name"] == "last_sync_standby")?;
+        Some(fact["value"].clone())
+    });
+    assert_eq!(deadline["name"], name(&cluster, standby).as_str());
+    assert_eq!(deadline["cause"], "no_progress");
+    assert!(deadline["dropped_in_ms"].as_u64() > Some(0), "{deadline}");
     cluster.nodes[standby].start();
     assert_eq!(agreed_standby(&cluster, primary), standby);
     assert_nothing_lost(&cluster, primary, &acks);
