@@ -14,9 +14,13 @@ use std::time::Duration;
 const CPU_TICKS_MIN: u64 = 2;
 /// An idle process reads a few bytes whenever a signal wakes it. This is one page of PostgreSQL.
 const BYTES_MIN: u64 = 8192;
-/// A flush transfers no bytes, and one wait lasts until the disk has worked off its whole queue.
-/// Killing the process would not end that wait, so only a very long one is a stall.
+/// A flush transfers no bytes, and one wait lasts until the disk has worked off its whole queue. A
+/// longer wait than this is work only while the host writes back its page cache.
+const DISK_WAIT_SHORT: Duration = Duration::from_secs(5);
+/// The host may be writing to another disk, while this one hangs.
 const DISK_WAIT_MAX: Duration = Duration::from_secs(600);
+/// Logs and etcd take minutes to write this much, 8 MB on most hosts.
+const WRITEBACK_PAGES_MIN: u64 = 2048;
 /// Listing the processes reads all of `/proc`.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -57,10 +61,19 @@ pub fn written_bytes(pid: i32) -> u64 {
     sum_of_fields(pid, "io", &["wchar:"])
 }
 
+/// The pages that the host has written back since it booted.
+fn written_pages() -> Option<u64> {
+    let text = proc_files::read_text("/proc/vmstat")?;
+    let value = text.lines().find_map(|it| it.strip_prefix("nr_written "))?;
+    value.parse().ok()
+}
+
 /// Compares the counters of processes between samples.
 #[derive(Debug, Default)]
 pub struct WorkMeter {
     samples: BTreeMap<i32, Sample>,
+    /// The value of [`written_pages`] when it last counted as progress.
+    written_pages: u64,
 }
 
 #[derive(Debug)]
@@ -75,10 +88,25 @@ impl WorkMeter {
     /// that sample is only recorded.
     pub fn sample(&mut self, pids: impl IntoIterator<Item = i32>) -> bool {
         let counters = |pid| Some((pid, Counters::read(pid)?));
-        self.compare(pids.into_iter().filter_map(counters), boottime())
+        let disk_wait_limit = self.disk_wait_limit(written_pages());
+        let current = pids.into_iter().filter_map(counters);
+        self.compare(current, disk_wait_limit, boottime())
     }
 
-    fn compare(&mut self, current: impl Iterator<Item = (i32, Counters)>, now: Instant) -> bool {
+    fn disk_wait_limit(&mut self, written_pages: Option<u64>) -> Duration {
+        if written_pages.is_some_and(|pages| pages < self.written_pages + WRITEBACK_PAGES_MIN) {
+            return DISK_WAIT_SHORT;
+        }
+        self.written_pages = written_pages.unwrap_or(0);
+        DISK_WAIT_MAX
+    }
+
+    fn compare(
+        &mut self,
+        current: impl Iterator<Item = (i32, Counters)>,
+        disk_wait_limit: Duration,
+        now: Instant,
+    ) -> bool {
         let previous = std::mem::take(&mut self.samples);
         let (mut cpu_ticks, mut bytes, mut waits_for_disk) = (0, 0, false);
         for (pid, counters) in current {
@@ -88,7 +116,8 @@ impl WorkMeter {
                 bytes += counters.bytes.saturating_sub(before.counters.bytes);
                 waits = before.waits;
                 waits.observe(counters.waits, now);
-                waits_for_disk |= counters.waits_for_disk && !waits.is_stalled(DISK_WAIT_MAX, now);
+                waits_for_disk |=
+                    counters.waits_for_disk && !waits.is_stalled(disk_wait_limit, now);
             }
             self.samples.insert(pid, Sample { counters, waits });
         }
@@ -136,8 +165,12 @@ mod tests {
 
     fn has_worked_after(seconds: u64, before: Counters, now: Counters) -> bool {
         let mut meter = WorkMeter::default();
-        assert!(!meter.compare([(1, before)].into_iter(), Instant::default()));
-        meter.compare([(1, now)].into_iter(), Instant::from_millis(seconds * 1000))
+        assert!(!meter.compare([(1, before)].into_iter(), DISK_WAIT_MAX, Instant::default()));
+        meter.compare(
+            [(1, now)].into_iter(),
+            DISK_WAIT_MAX,
+            Instant::from_millis(seconds * 1000),
+        )
     }
 
     fn has_worked(before: Counters, now: Counters) -> bool {
@@ -159,6 +192,23 @@ mod tests {
         assert!(has_worked_after(599, flushing, flushing));
         assert!(has_worked_after(600, flushing, counters(5, 100, 8, true)));
         assert!(!has_worked_after(600, flushing, flushing));
+    }
+
+    #[test]
+    fn a_long_wait_for_the_disk_is_progress_only_while_the_host_writes() {
+        let mut meter = WorkMeter::default();
+        let mut works = |seconds: u64, written_pages| {
+            let limit = meter.disk_wait_limit(written_pages);
+            let flushing = [(1, counters(5, 100, 7, true))].into_iter();
+            meter.compare(flushing, limit, Instant::from_millis(seconds * 1000))
+        };
+        works(0, Some(10_000));
+        assert!(works(4, Some(10_000)));
+        assert!(!works(5, Some(11_000)));
+        assert!(works(30, Some(12_048)));
+        assert!(!works(31, Some(12_100)));
+        assert!(works(32, None), "an unknown rate is no proof of a hang");
+        assert!(written_pages().is_some());
     }
 
     #[test]
