@@ -100,7 +100,7 @@ def test_diverged_standby_leader_is_rewound_although_the_first_host_is_dead(site
         primary.kill()
         sites.first_host.kill()
         with sites.source.network.isolated(primary.name, sites.first_host.name):
-            wait_until(f"{successor} is promoted", lambda: successor.rest.healthy("/primary"))
+            wait_until(f"{successor} is promoted", lambda: successor.scalar("SELECT NOT pg_is_in_recovery()"))
             start = time.monotonic()
             successor.query("CREATE TABLE promoted ()")
             wait_until(f"{leader} follows {successor}", lambda: leader.scalar("SELECT to_regclass('promoted')"), GIVE_UP_S)
