@@ -3,6 +3,7 @@
 use crate::servers::{PATIENCE, free, primary_with, running, standby};
 use pgherd_postgres::{PostgresOptions, only_archives, stop_fast, stop_immediately};
 use pgherd_postmaster::{Alive, PidFileStatus, alive, find_postmaster};
+use pgherd_process::written_bytes;
 use pgherd_testkit::eventually::eventually;
 use pgherd_testkit::postgres::{
     PASSWORD, TestDir, TestPostgres, options, replace_program, server_programs,
@@ -12,6 +13,7 @@ use pgherd_types::ControlData;
 use pgherd_types::postgres::ControlState;
 use rustix::fs::{CWD, Mode, OFlags, mkfifoat};
 use rustix::process::{Pid, Signal, kill_process};
+use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -237,17 +239,23 @@ async fn dirty_buffers(primary: &TestPostgres) -> Pid {
     Pid::from_raw(pid).unwrap()
 }
 
-/// Lets the process run for a millisecond at a time during the next five seconds.
+/// Lets the process write a few pages at a time during the next five seconds. The process and the
+/// thread share one CPU, so a busy machine cannot delay one while the other runs.
 fn slow_down(process: Pid) -> std::thread::JoinHandle<()> {
+    let pid = process.as_raw_pid();
+    let mut cpu = CpuSet::new();
+    cpu.set(sched_getcpu());
+    sched_setaffinity(Some(process), &cpu).unwrap();
     kill_process(process, Signal::STOP).unwrap();
     std::thread::spawn(move || {
+        sched_setaffinity(None, &cpu).unwrap();
         for _ in 0..10 {
             let _ = kill_process(process, Signal::STOP);
             std::thread::sleep(Duration::from_millis(500));
-            if kill_process(process, Signal::CONT).is_err() {
-                return;
+            let enough = written_bytes(pid) + 65_536;
+            while kill_process(process, Signal::CONT).is_ok() && written_bytes(pid) < enough {
+                std::thread::sleep(Duration::from_millis(1));
             }
-            std::thread::sleep(Duration::from_millis(1));
         }
     })
 }
