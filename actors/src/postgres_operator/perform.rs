@@ -87,9 +87,11 @@ async fn run(
             was_promoted,
         } => Ok(check_remote_site(server, site, (*system_id, *timeline), *was_promoted).await?),
         Operation::PrePromote => pre_promote(server, control),
-        Operation::Promote { timeline, min_lsn } => {
-            promote(server, *timeline, *min_lsn, control).await
-        }
+        Operation::Promote {
+            timeline,
+            min_lsn,
+            switches_wal,
+        } => promote(server, *timeline, *min_lsn, *switches_wal, control).await,
         Operation::Stop {
             mode: StopMode::Fast,
         } => stop_fast(server, control).await,

@@ -132,7 +132,9 @@ impl Digest {
             Operation::StartReplica { upstream } | Operation::Follow { upstream } => {
                 upstream.iter().for_each(|from| self.upstream(from));
             }
-            Operation::Promote { timeline, min_lsn } => {
+            Operation::Promote {
+                timeline, min_lsn, ..
+            } => {
                 self.number(timeline.0.into());
                 self.number(min_lsn.0);
             }

@@ -186,7 +186,9 @@ impl World {
                 let is_slow = self.random_failure(200);
                 self.op_create(n, id, 1, if is_slow { SLOW_PRE_PROMOTE_MS } else { 5 });
             }
-            Operation::Promote { timeline, min_lsn } => self.op_promote(n, timeline, min_lsn),
+            Operation::Promote {
+                timeline, min_lsn, ..
+            } => self.op_promote(n, timeline, min_lsn),
             Operation::Stop { mode } => self.op_stop(n, id, mode),
         }
     }

@@ -98,6 +98,8 @@ pub enum Operation {
         /// The WAL position that won the election. Every complete record below it must be replayed
         /// before the server accepts writes.
         min_lsn: Lsn,
+        /// Continue in a new WAL segment, because a standby may be ahead in the current one.
+        switches_wal: bool,
     },
     Stop {
         mode: StopMode,

@@ -108,6 +108,7 @@ mod tests {
         let promote = Operation::Promote {
             timeline: Timeline(2),
             min_lsn: pgherd_types::Lsn(0),
+            switches_wal: false,
         };
         let running = RunningOperation {
             id: OperationId(4),

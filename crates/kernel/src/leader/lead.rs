@@ -14,6 +14,7 @@ use crate::state::update::ViewUpdate;
 use crate::steps::{
     probe_once, reacquire, refusal, release_once, start_unless_failing, write_once,
 };
+use crate::sync::admission;
 use crate::sync::{SyncStep, duty};
 use crate::verdict::Verdict;
 use crate::{LeaderLock, Reason, View, checkpoint, standby_cluster};
@@ -156,6 +157,7 @@ pub fn elected(view: &View, cluster: &Cluster, running: &RunningServer, now: Ins
     let promote = Operation::Promote {
         timeline,
         min_lsn: view.promotion.elected_at_lsn,
+        switches_wal: admission::must_switch_wal(view, running),
     };
     Verdict::start(view, now, promote, Reason::PromotedByLock { timeline })
 }
@@ -311,6 +313,7 @@ mod tests {
                 Operation::Promote {
                     timeline: Timeline(2),
                     min_lsn: Lsn(0),
+                    switches_wal: false,
                 },
                 failed,
             )
@@ -348,6 +351,7 @@ mod tests {
         let expected = Operation::Promote {
             timeline: Timeline(2),
             min_lsn: Lsn(1000),
+            switches_wal: false,
         };
         assert_eq!(operation, expected);
     }

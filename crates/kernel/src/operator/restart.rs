@@ -373,6 +373,7 @@ mod tests {
                 operation: Operation::Promote {
                     timeline: Timeline(2),
                     min_lsn: pgherd_types::Lsn(0),
+                    switches_wal: false,
                 },
                 since: Instant::default(),
                 cancelled: false,

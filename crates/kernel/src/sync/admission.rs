@@ -23,12 +23,17 @@
 //! first one is in effect before the promotion. A standby that has replayed a record of the new
 //! timeline requests only that timeline after a reconnection or a restart, so an admission stays
 //! valid. The parameter itself records who is admitted, so a restart of the agent or of the primary
-//! loses nothing. Switching to a new WAL segment after the promotion would not be complete: clients
-//! can commit before the switch.
+//! loses nothing.
+//!
+//! **Without `synchronous_mode`** the parameter belongs to the user, and may list `*` or receivers
+//! that are not members. The promotion then switches to a new WAL segment ([`must_switch_wal`]),
+//! which is beyond every false position. That is not complete, because a client that connects
+//! directly can commit before the switch.
 
 use super::SyncStep;
 use super::timeline_proof::follows_timeline;
 use crate::View;
+use crate::state::leader_change::Outage;
 use core::time::Duration;
 use pgherd_types::{Instant, RunningServer, StandbyNames, SyncMode, SyncName, Timeline};
 
@@ -37,25 +42,31 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// A standby that takes longer is admitted at the next regular poll.
 const POLL_PERIOD: Duration = Duration::from_secs(5);
 
+/// The handover whose shutdown checkpoint this standby has, so that no member of its timeline is ahead.
+fn received_handover<'v>(view: &'v View, standby: &RunningServer) -> Option<&'v Outage> {
+    let outage = view.leader_change.outage.as_ref()?;
+    let (timeline, checkpoint) = outage.wal_end?;
+    (standby.timeline == Some(timeline) && standby.position() > Some(checkpoint)).then_some(outage)
+}
+
 /// Was this member on the timeline whose shutdown checkpoint this standby has?
 fn ended_with_handover(view: &View, standby: &RunningServer, name: &SyncName) -> bool {
-    let outage = view.leader_change.outage.as_ref();
-    let Some((outage, (timeline, checkpoint))) = outage.and_then(|it| Some((it, it.wal_end?)))
-    else {
+    let Some((outage, cluster)) = received_handover(view, standby).zip(view.cluster.get()) else {
         return false;
     };
-    let members = view
-        .cluster
-        .get()
-        .into_iter()
-        .flat_map(|it| it.members.values());
-    let mut on_timeline = members
-        .filter(|member| member.doc.timeline == Some(timeline) && !member.doc.has_foreign_data)
+    let members = cluster.members.values();
+    members
+        .filter(|member| member.doc.timeline == standby.timeline && !member.doc.has_foreign_data)
         .map(|member| &member.name)
-        .chain([&outage.loss.leader]);
-    standby.timeline == Some(timeline)
-        && standby.position() > Some(checkpoint)
-        && on_timeline.any(|member| SyncName::from(member) == *name)
+        .chain([&outage.loss.leader])
+        .any(|member| SyncName::from(member) == *name)
+}
+
+/// Whether the promotion must protect a `synchronous_standby_names` that the user has set.
+pub(crate) fn must_switch_wal(view: &View, standby: &RunningServer) -> bool {
+    view.settings.sync_mode() == SyncMode::Off
+        && !standby.sync.names.is_empty()
+        && received_handover(view, standby).is_none()
 }
 
 /// `names`, with every standby pending that may have diverged.

@@ -55,6 +55,7 @@ pub async fn promote(
     server: &Arc<Postgres>,
     timeline: Timeline,
     min_lsn: Lsn,
+    switches_wal: bool,
     control: &OperationControl,
 ) -> Outcome<()> {
     let options = &server.options;
@@ -92,6 +93,14 @@ pub async fn promote(
         && promotion.timeline() == timeline
     {
         log::debug!("PostgreSQL accepts writes on timeline {timeline}");
+        // Most clients are routed here only after the notification.
+        if switches_wal && let Err(e) = queries::switch_wal(server).await {
+            log_warning!(
+                "could not switch to a new WAL segment after the promotion, so commits may not \
+                 wait for a standby: {e}",
+                hint = "run SELECT pg_switch_wal()"
+            );
+        }
         control.notify_promotion(promotion.clone());
     }
     forget_promotion(server);

@@ -132,6 +132,13 @@ pub(crate) async fn open_new(server: &Postgres) -> Result<Session, SqlError> {
     Session::open(&server.current(), &own_address(server), STATEMENT_TIMEOUT).await
 }
 
+pub(crate) async fn switch_wal(server: &Postgres) -> Result<(), SqlError> {
+    let session = open(server).await?;
+    first_text(&session, "SELECT pg_catalog.pg_switch_wal()")
+        .await
+        .map(drop)
+}
+
 pub(crate) async fn resume_replay(server: &Postgres) -> Result<(), SqlError> {
     let session = open(server).await?;
     first_text(&session, "SELECT pg_wal_replay_resume()")

@@ -549,7 +549,7 @@ async fn role_specific_parameters_apply_on_a_role_change() {
     assert!(!read(&hba).contains("reject"));
 
     stop_fast(&a.server, &free()).await.unwrap();
-    promote(&b.server, Timeline(2), Lsn(0), &free())
+    promote(&b.server, Timeline(2), Lsn(0), false, &free())
         .await
         .unwrap();
     shows(&b, "work_mem", "9MB").await;

@@ -415,7 +415,7 @@ async fn the_wal_of_a_dead_primary_ends_at_or_after_the_switch_point_of_its_stan
             has_all_wal(&b, &a).await;
             a.server.killer().kill_all(PATIENCE).unwrap();
         }
-        promote(&b.server, Timeline(2), Lsn(0), &free())
+        promote(&b.server, Timeline(2), Lsn(0), false, &free())
             .await
             .unwrap();
         let switched = running(&b).await.history[0].switch_lsn;
@@ -500,7 +500,7 @@ async fn a_standby_replaying_an_older_timeline_knows_the_timeline_of_its_wal_end
     [&a, &c]
         .into_iter()
         .for_each(|it| it.server.killer().kill_all(PATIENCE).unwrap());
-    promote(&b.server, Timeline(2), Lsn(0), &free())
+    promote(&b.server, Timeline(2), Lsn(0), false, &free())
         .await
         .unwrap();
     b.sql("SELECT pg_create_physical_replication_slot('c1')")
@@ -814,7 +814,7 @@ async fn nothing_becomes_writable_after_the_fence_deadline() {
     })
     .await;
     assert_eq!(
-        promote(&b.server, Timeline(7), Lsn(0), &past()).await,
+        promote(&b.server, Timeline(7), Lsn(0), false, &past()).await,
         Err(OperationError::TooLate)
     );
     assert!(running(&b).await.in_recovery);
@@ -825,7 +825,7 @@ async fn nothing_becomes_writable_after_the_fence_deadline() {
     let in_the_way = b.server.options().data_dir.join("promote");
     std::os::unix::fs::symlink("missing/promote", &in_the_way).unwrap();
     assert!(
-        promote(&b.server, Timeline(7), Lsn(0), &free())
+        promote(&b.server, Timeline(7), Lsn(0), false, &free())
             .await
             .is_err()
     );

@@ -86,7 +86,7 @@ async fn a_promotion_takes_exactly_the_reserved_timeline_and_standbys_follow_ove
 
     let standby = b.observer.observe().await.state;
     let control = free();
-    promote(&b.server, Timeline(5), Lsn(0), &control)
+    promote(&b.server, Timeline(5), Lsn(0), false, &control)
         .await
         .unwrap();
     let seen = running(&b).await;
@@ -142,7 +142,7 @@ async fn a_promotion_takes_exactly_the_reserved_timeline_and_standbys_follow_ove
 
     // And again, with another gap.
     stop_fast(&b.server, &free()).await.unwrap();
-    promote(&c.server, Timeline(9), Lsn(0), &free())
+    promote(&c.server, Timeline(9), Lsn(0), false, &free())
         .await
         .unwrap();
     c.sql("INSERT INTO t VALUES (3); SELECT pg_create_physical_replication_slot('a1'); SELECT pg_create_physical_replication_slot('b1')").await.unwrap();
@@ -182,7 +182,7 @@ async fn a_standby_without_a_leader_knows_the_timeline_it_has_replayed() {
     })
     .await;
     stop_fast(&first.server, &free()).await.unwrap();
-    promote(&second.server, Timeline(2), Lsn(0), &free())
+    promote(&second.server, Timeline(2), Lsn(0), false, &free())
         .await
         .unwrap();
     second
@@ -255,7 +255,7 @@ async fn a_fresh_clone_with_many_timelines_is_promoted_without_a_file_for_each()
     })
     .await;
     stop_fast(&a.server, &free()).await.unwrap();
-    promote(&b.server, Timeline(2001), Lsn(0), &free())
+    promote(&b.server, Timeline(2001), Lsn(0), false, &free())
         .await
         .unwrap();
     assert_eq!(running(&b).await.timeline, Some(Timeline(2001)));

@@ -33,7 +33,7 @@ async fn the_marker_exists_from_the_request_until_the_promotion_ends() {
         startup.signal(Signal::CONT).unwrap();
         was_marked
     });
-    let result = promote(&b.server, Timeline(2), Lsn(0), &free()).await;
+    let result = promote(&b.server, Timeline(2), Lsn(0), false, &free()).await;
 
     assert_eq!(result, Ok(()));
     assert!(observer.join().unwrap(), "the marker precedes the request");
@@ -52,7 +52,7 @@ async fn an_immediate_checkpoint_follows_the_promotion() {
     let b = standby_with(options, &a).await;
     running(&b).await;
 
-    let result = promote(&b.server, Timeline(2), Lsn(0), &free()).await;
+    let result = promote(&b.server, Timeline(2), Lsn(0), false, &free()).await;
 
     assert_eq!(result, Ok(()));
     eventually(PATIENCE, "the checkpoint starts", async || {

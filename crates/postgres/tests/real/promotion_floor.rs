@@ -49,7 +49,7 @@ impl Elected {
     }
 
     async fn promote(&self, min_lsn: Lsn) -> Outcome<()> {
-        promote(&self.standby.server, Timeline(2), min_lsn, &free()).await
+        promote(&self.standby.server, Timeline(2), min_lsn, false, &free()).await
     }
 
     async fn has_both_rows(&self) {
@@ -78,7 +78,9 @@ async fn a_delayed_standby_is_promoted_with_all_received_wal() {
     let end = commit(&a, "SELECT pg_switch_wal()").await;
     await_received(&b, end).await;
     a.server.kill_all().unwrap();
-    promote(&b.server, Timeline(2), end, &free()).await.unwrap();
+    promote(&b.server, Timeline(2), end, false, &free())
+        .await
+        .unwrap();
     assert_eq!(b.sql("TABLE t").await.unwrap(), ["1"]);
 }
 
@@ -124,7 +126,7 @@ async fn a_server_that_was_promoted_below_the_floor_is_stopped() {
     let segment = segment_path(&scene.standby, scene.end);
     fs::write(scene.dir.path().join("segment"), segment.to_str().unwrap()).unwrap();
     let (server, control) = (&scene.standby.server, free());
-    let error = promote(server, Timeline(2), scene.end, &control).await;
+    let error = promote(server, Timeline(2), scene.end, false, &control).await;
     let error = error.unwrap_err().to_string();
     assert!(
         error.contains("timeline 2") && error.contains(&scene.end.to_string()),

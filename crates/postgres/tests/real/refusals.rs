@@ -79,7 +79,7 @@ async fn servers_that_reject_the_agent_are_observed_and_can_be_promoted() {
         "the position is exactly the end of its WAL"
     );
 
-    promote(&b.server, Timeline(4), Lsn(0), &free())
+    promote(&b.server, Timeline(4), Lsn(0), false, &free())
         .await
         .unwrap();
     let promoted = refusing(&b).await;

@@ -65,7 +65,9 @@ impl Lagging {
 
     async fn promote_and_count(&self) -> String {
         let server = &self.standby.server;
-        promote(server, Timeline(2), Lsn(0), &free()).await.unwrap();
+        promote(server, Timeline(2), Lsn(0), false, &free())
+            .await
+            .unwrap();
         let count = self.standby.sql("SELECT count(*) FROM t").await;
         count.unwrap().remove(0)
     }
@@ -143,7 +145,7 @@ async fn the_archive_supplies_a_newer_timeline() {
     .await;
     stop_fast(&scene.standby.server, &free()).await.unwrap();
     scene.primary.server.kill_all().unwrap();
-    promote(&c.server, Timeline(2), Lsn(0), &free())
+    promote(&c.server, Timeline(2), Lsn(0), false, &free())
         .await
         .unwrap();
     let end = commit(&c, "INSERT INTO t VALUES (102)").await;

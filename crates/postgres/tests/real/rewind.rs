@@ -155,7 +155,7 @@ impl Drop for Held {
 async fn a_leader_without_a_checkpoint_since_its_promotion_is_waited_for() {
     let scene = Scene::before_the_promotion(End::InOrder, |_| ()).await;
     let held = Held::checkpointer(&scene.b).await;
-    promote(&scene.b.server, Timeline(2), Lsn(0), &free())
+    promote(&scene.b.server, Timeline(2), Lsn(0), false, &free())
         .await
         .unwrap();
     scene.write_on_the_leader().await;
@@ -191,7 +191,7 @@ async fn a_privileged_role_runs_the_checkpoint_on_the_leader() {
     let superuser = |options: &mut PostgresOptions| options.rewind = None;
     let scene = Scene::before_the_promotion(End::InOrder, superuser).await;
     let held = Held::checkpointer(&scene.b).await;
-    promote(&scene.b.server, Timeline(2), Lsn(0), &free())
+    promote(&scene.b.server, Timeline(2), Lsn(0), false, &free())
         .await
         .unwrap();
     scene.write_on_the_leader().await;

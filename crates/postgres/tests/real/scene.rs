@@ -35,7 +35,7 @@ impl Scene {
     /// With a leader that was promoted just now.
     pub async fn new(end: End, arrange: impl Fn(&mut PostgresOptions)) -> Self {
         let scene = Self::before_the_promotion(end, arrange).await;
-        promote(&scene.b.server, Timeline(2), Lsn(0), &free())
+        promote(&scene.b.server, Timeline(2), Lsn(0), false, &free())
             .await
             .unwrap();
         // A rewind does not wait long for this checkpoint.

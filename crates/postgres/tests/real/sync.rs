@@ -9,7 +9,10 @@ use pgherd_postgres::{
 };
 use pgherd_testkit::eventually::{eventually, eventually_blocking};
 use pgherd_testkit::postgres::{TestDir, TestPostgres, options, replace_program, sql};
-use pgherd_types::{Lsn, Result, StandbyNames, SyncApply, SyncKind, SyncName, SyncNames, Timeline};
+use pgherd_types::{
+    Lsn, Result, RunningServer, StandbyNames, SyncApply, SyncKind, SyncName, SyncNames, Timeline,
+    WalSender,
+};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
@@ -432,7 +435,7 @@ async fn names_that_are_set_on_a_standby_apply_to_the_first_commit_after_its_pro
     assert_applied(&b, SyncApply::Names(names(&["c1"]))).await;
     assert_eq!(running(&b).await.sync.names, "c1");
 
-    promote(&b.server, Timeline(2), Lsn(0), &free())
+    promote(&b.server, Timeline(2), Lsn(0), false, &free())
         .await
         .unwrap();
 
@@ -442,8 +445,12 @@ async fn names_that_are_set_on_a_standby_apply_to_the_first_commit_after_its_pro
     commit.await.unwrap().unwrap();
 }
 
-#[tokio::test]
-async fn a_standby_that_is_ahead_on_the_former_timeline_acknowledges_no_commit() {
+/// Promotes `b1` with these names, begins a commit, and connects `c1`, which is ahead on the former
+/// timeline. Returns the primary after the standby's reply, and that walsender.
+async fn commit_beside_diverged_standby(
+    names: StandbyNames,
+    switches_wal: bool,
+) -> (RunningServer, WalSender) {
     let dir = TestDir::new();
     let a = primary(&dir, "a1").await;
     let b = standby(&dir, &a).await;
@@ -461,10 +468,8 @@ async fn a_standby_that_is_ahead_on_the_former_timeline_acknowledges_no_commit()
     })
     .await;
     replicate("INSERT INTO t SELECT generate_series(1, 10000)", &c).await;
-    let mut pending = names(&["c1"]);
-    pending.pending = pending.names.clone();
-    assert_applied(&b, SyncApply::Names(pending)).await;
-    promote(&b.server, Timeline(2), Lsn(0), &free())
+    assert_applied(&b, SyncApply::Names(names)).await;
+    promote(&b.server, Timeline(2), Lsn(0), switches_wal, &free())
         .await
         .unwrap();
     let commit = client(&b, "INSERT INTO t VALUES (0)");
@@ -493,10 +498,24 @@ async fn a_standby_that_is_ahead_on_the_former_timeline_acknowledges_no_commit()
         Some((primary, sender))
     })
     .await;
-    assert!(sender.flushed > Some(primary.flushed), "{sender:?}");
-    assert!(sender.replayed > sender.sent, "{sender:?}");
     assert_eq!(primary.sync.waiting.len(), 1, "no standby has the commit");
     assert!(!commit.is_finished());
+    (primary, sender)
+}
+
+#[tokio::test]
+async fn a_standby_that_is_ahead_on_the_former_timeline_acknowledges_no_commit() {
+    let mut pending = names(&["c1"]);
+    pending.pending = pending.names.clone();
+    let (primary, sender) = commit_beside_diverged_standby(pending, false).await;
+    assert!(sender.flushed > Some(primary.flushed), "{sender:?}");
+    assert!(sender.replayed > sender.sent, "{sender:?}");
+}
+
+#[tokio::test]
+async fn a_wal_switch_puts_commits_beyond_a_listed_standby_that_has_diverged() {
+    let (primary, sender) = commit_beside_diverged_standby(names(&["c1"]), true).await;
+    assert!(sender.flushed < Some(primary.flushed), "{sender:?}");
 }
 
 /// A backend that cannot exit blocks the shutdown checkpoint.

@@ -41,7 +41,7 @@ async fn a_running_primary_reports_the_padding_before_its_current_segment() {
     await_replayed(&b, commit(&a, "INSERT INTO t VALUES (1)").await).await;
     assert_eq!(padding(&a).await, Some(switched));
     assert_eq!(padding(&b).await, None);
-    promote(&b.server, Timeline(2), Lsn(0), &free())
+    promote(&b.server, Timeline(2), Lsn(0), false, &free())
         .await
         .unwrap();
     assert_eq!(padding(&b).await, Some(switched), "on the parent timeline");

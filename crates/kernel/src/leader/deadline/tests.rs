@@ -84,6 +84,7 @@ fn a_promotion_continues_while_it_makes_progress() {
             operation: Operation::Promote {
                 timeline: Timeline(2),
                 min_lsn: Lsn(1000),
+                switches_wal: false,
             },
             since: Instant::from_millis(30_000),
             cancelled: false,

@@ -1,3 +1,4 @@
+use crate::View;
 use crate::sync::{SyncStep, duty, testing::key};
 use crate::testing::*;
 use pgherd_types::*;
@@ -68,22 +69,45 @@ fn strict_mode_lists_a_missing_voter_as_pending() {
     assert_eq!(new_names(case).as_deref(), Some(PENDING));
 }
 
+/// A standby at 1000 on timeline 2 that lists `c`, and whose primary has failed or handed over.
+fn leaderless(case: Case, handed_over_at: Option<u64>) -> View {
+    let (mut view, now) = case
+        .with_server(|server| {
+            (server.timeline, server.sync.names) = (Some(Timeline(2)), "c".into());
+        })
+        .build();
+    let mut cluster = view.cluster.get().unwrap().as_ref().clone();
+    cluster.leader = None;
+    if let Some(lsn) = handed_over_at {
+        (cluster.status.ended_on, cluster.status.optime) = (Some(Timeline(2)), Lsn(lsn));
+    }
+    view.read(cluster.into(), now.after(Duration::from_millis(1)));
+    view
+}
+
+#[test]
+fn a_failover_switches_the_wal_segment_only_for_the_users_own_names() {
+    let switches = |mode, handed_over_at| {
+        let case = replica().with_view(|view| view.settings.sync.mode = mode);
+        let view = leaderless(case, handed_over_at);
+        super::must_switch_wal(&view, view.running().unwrap())
+    };
+    assert!(switches(SyncMode::Off, None));
+    assert!(switches(SyncMode::Off, Some(1000)));
+    assert!(!switches(SyncMode::Off, Some(880)));
+    assert!(!switches(SyncMode::On, None));
+    let (asynchronous, _) = replica().build();
+    let standby = asynchronous.running().unwrap();
+    assert!(!super::must_switch_wal(&asynchronous, standby));
+}
+
 #[test]
 fn a_promotion_admits_a_standby_only_after_a_handover_of_its_timeline() {
-    let is_admitted = |handed_over_at: Option<u64>, timeline| {
-        let (mut view, now) = replica()
+    let is_admitted = |handed_over_at, timeline| {
+        let case = replica()
             .with_view(|view| view.settings.sync.mode = SyncMode::On)
-            .with_member("c", |doc| doc.timeline = Some(Timeline(timeline)))
-            .with_server(|server| {
-                (server.timeline, server.sync.names) = (Some(Timeline(2)), "c".into());
-            })
-            .build();
-        let mut cluster = view.cluster.get().unwrap().as_ref().clone();
-        cluster.leader = None;
-        if let Some(lsn) = handed_over_at {
-            (cluster.status.ended_on, cluster.status.optime) = (Some(Timeline(2)), Lsn(lsn));
-        }
-        view.read(cluster.into(), now.after(Duration::from_millis(1)));
+            .with_member("c", |doc| doc.timeline = Some(Timeline(timeline)));
+        let view = leaderless(case, handed_over_at);
         super::due(&view, view.running().unwrap()).is_none()
     };
     assert!(is_admitted(Some(880), 2));
