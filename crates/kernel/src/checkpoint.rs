@@ -5,6 +5,7 @@
 //! it passes its health checks, manages its standbys and reacts to failures. A restart or a shutdown
 //! of the agent therefore takes effect only afterwards, and until then a request can be canceled.
 //! The phase has no time limit, because the driver abandons a checkpoint that makes no progress.
+//! Only the [demotion of a cluster](crate::standby_cluster::demote) ends it early.
 
 use crate::state::operator_requests::PendingRequest;
 use crate::state::update::ViewUpdate;

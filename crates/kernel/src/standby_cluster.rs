@@ -28,10 +28,15 @@ use crate::state::update::ViewUpdate;
 use crate::steps::{follow_leader, set_upstream, start_unless_failing, write_once};
 use crate::verdict::Verdict;
 use crate::{Reason, View, checkpoint, status};
+use core::time::Duration;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{
     Cluster, ControlData, DcsWrite, Instant, Now, Operation, Role, RunningServer, StandbyCluster,
 };
+
+/// How long a demoted primary accepts writes during its checkpoints. This is a fence and has a fixed
+/// time, because the other cluster may have been promoted already.
+const DEMOTION_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// The standby leader follows the remote primary, or only the archive if no host is configured.
 pub fn leading(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) -> Verdict {
@@ -98,8 +103,9 @@ pub fn leave(view: &View, running: &RunningServer, now: Instant) -> Option<Verdi
 /// that the other cluster can receive all its WAL, and keeps the lock.
 pub fn demote(view: &View, now: Instant) -> Verdict {
     let stop = Operation::FAST_STOP;
-    // The shutdown follows in the decision in which the checkpoints end.
-    checkpoint::first(view, now, now)
+    let demoted_at = view.history.demoted_at();
+    checkpoint::first(view, demoted_at, now)
+        .filter(|_| now < demoted_at + DEMOTION_DELAY_MAX)
         .unwrap_or_else(|| start_unless_failing(view, now, stop, Reason::DemotingToStandbyCluster))
 }
 

@@ -5,7 +5,7 @@ use alloc::sync::Arc;
 use core::time::Duration;
 use pgherd_types::{
     Cluster, DcsWrite, NodeRequest, NodeRequestResult, Now, PostgresState, RequestId,
-    RestartRequest, Server, ServerPhase,
+    RestartRequest, Server, ServerPhase, StandbyCluster,
 };
 
 /// A primary with dirty buffers, whose lease and observations stay current.
@@ -35,6 +35,20 @@ impl Leader {
     fn with_shutdown() -> Self {
         let mut leader = Self::new(primary());
         leader.observe(Observation::ShutdownRequested);
+        leader
+    }
+
+    fn with_demotion() -> Self {
+        let mut leader = Self::new(primary());
+        let before = leader.view.settings.clone();
+        leader.view.settings.standby_cluster = Some(StandbyCluster {
+            host: Some("remote".into()),
+            port: 5432,
+        });
+        let View {
+            history, settings, ..
+        } = &mut leader.view;
+        history.settings_changed(&before, settings, leader.now.mono);
         leader
     }
 
@@ -113,6 +127,20 @@ fn a_restart_and_a_shutdown_wait_for_checkpoints_of_any_length() {
         assert_eq!(decision.upkeep.responses, []);
         assert_ne!(phase(&leader.view), ServerPhase::Running);
     }
+}
+
+#[test]
+fn a_demoted_primary_stops_after_its_checkpoints_or_after_30_seconds() {
+    let mut quick = Leader::with_demotion();
+    quick.checkpoint(0);
+    quick.advance(1);
+    quick.decide("Stop Fast", "DemotingToStandbyCluster");
+
+    let mut slow = Leader::with_demotion();
+    slow.checkpoint(29);
+    slow.decide("Hold", "Checkpointing");
+    slow.advance(1);
+    slow.decide("Stop Fast", "DemotingToStandbyCluster");
 }
 
 #[test]

@@ -11,6 +11,7 @@ pub struct ClusterHistory {
     /// The revision of the `failover` key, and when it was first seen.
     request: Option<(Revision, Instant)>,
     was_standby_cluster: bool,
+    demoted_at: Instant,
     resumed_at: Option<Instant>,
 }
 
@@ -44,6 +45,11 @@ impl ClusterHistory {
     /// This was a standby cluster, and the local server has not been a primary since.
     pub fn was_standby_cluster(&self) -> bool {
         self.was_standby_cluster
+    }
+
+    /// When the configuration last made this a standby cluster.
+    pub fn demoted_at(&self) -> Instant {
+        self.demoted_at
     }
 
     /// When maintenance mode ended, until a request for the leader lock has shown who holds it.
@@ -93,6 +99,9 @@ impl ClusterHistory {
     pub fn settings_changed(&mut self, before: &Settings, after: &Settings, now: Instant) {
         if before.pause != after.pause {
             self.resumed_at = (!after.pause).then_some(now);
+        }
+        if before.standby_cluster.is_none() && after.standby_cluster.is_some() {
+            self.demoted_at = now;
         }
         self.was_standby_cluster |= before.standby_cluster.is_some();
     }
