@@ -15,11 +15,14 @@ use pgherd_postmaster::{Postmaster, title};
 use pgherd_process::descendants;
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Lsn, RunningServer, err};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_postgres::error::SqlState;
+
+/// The titles of PostgreSQL's processes, by process ID.
+type Titles = BTreeMap<i32, String>;
 
 /// Each attempt delays an observation by seconds, and leaves a waiting backend behind.
 const RETRY_INTERVAL: Duration = Duration::from_secs(20);
@@ -62,9 +65,11 @@ pub(super) async fn blocked_primary(
     postmaster: Postmaster,
 ) -> Option<RunningServer> {
     let data_dir = &server.options.data_dir;
+    let titles = titles(postmaster);
+    let previous = mem::replace(&mut *server.findings.process_titles.lock(), titles.clone());
     let is_blocked = !has_signal_file(data_dir)
-        && has_waiting_login(postmaster)
-        && !has_stalled_commit(server, postmaster)
+        && titles.values().any(|title| is_waiting_login(title))
+        && !has_stalled_commit(&previous, &titles)
         && accept::responds(data_dir).await;
     is_blocked.then(|| RunningServer {
         refuses: Some(err!(
@@ -76,21 +81,29 @@ pub(super) async fn blocked_primary(
     })
 }
 
-/// Whether a commit has waited for a synchronous standby since the previous call.
-fn has_stalled_commit(server: &Postgres, postmaster: Postmaster) -> bool {
-    let titles = descendants(postmaster.pid).into_iter().filter_map(title);
-    let waiting: BTreeSet<String> = titles.filter(|it| waits_for_standby(it)).collect();
-    let previous = mem::replace(
-        &mut *server.findings.waiting_commits.lock(),
-        waiting.clone(),
-    );
-    !previous.is_disjoint(&waiting)
+/// Whether a commit has waited for a synchronous standby since the previous sample, and no walsender
+/// has advanced towards it. On a slow link, a commit can wait for long behind a bulk load.
+fn has_stalled_commit(previous: &Titles, current: &Titles) -> bool {
+    let is_approached = |commit: Lsn| {
+        current.iter().any(|(pid, title)| {
+            let before = previous.get(pid).and_then(|title| sent_position(title));
+            before.is_some_and(|before| before < commit && Some(before) < sent_position(title))
+        })
+    };
+    current
+        .iter()
+        .filter(|(pid, title)| previous.get(pid) == Some(title))
+        .filter_map(|(_, title)| position_after(title, " waiting for "))
+        .any(|commit| !is_approached(commit))
 }
 
-/// The title of such a backend ends with the position of its commit record.
-fn waits_for_standby(title: &str) -> bool {
-    let suffix = title.trim_end().rsplit_once(" waiting for ");
-    suffix.is_some_and(|(_, position)| position.parse::<Lsn>().is_ok())
+fn sent_position(title: &str) -> Option<Lsn> {
+    position_after(title, " streaming ")
+}
+
+/// The WAL position that ends a title.
+fn position_after(title: &str, activity: &str) -> Option<Lsn> {
+    title.trim_end().rsplit_once(activity)?.1.parse().ok()
 }
 
 async fn observe(server: &Arc<Postgres>, postmaster: Postmaster) -> Option<RunningServer> {
@@ -101,8 +114,38 @@ async fn observe(server: &Arc<Postgres>, postmaster: Postmaster) -> Option<Runni
 }
 
 pub(crate) fn has_waiting_login(postmaster: Postmaster) -> bool {
-    let mut titles = descendants(postmaster.pid).into_iter().filter_map(title);
-    titles.any(|it| {
-        it.contains(" authentication waiting") || it.trim_end().ends_with(" startup waiting")
-    })
+    titles(postmaster)
+        .values()
+        .any(|title| is_waiting_login(title))
+}
+
+fn is_waiting_login(title: &str) -> bool {
+    title.contains(" authentication waiting") || title.trim_end().ends_with(" startup waiting")
+}
+
+fn titles(postmaster: Postmaster) -> Titles {
+    let pids = descendants(postmaster.pid).into_iter();
+    pids.filter_map(|pid| Some((pid, title(pid)?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sample(commit: &str, sent: &str) -> Titles {
+        let backend = format!("postgres: app app 10.0.0.9(4000) COMMIT waiting for {commit}");
+        let walsender = format!("postgres: walsender replicator 10.0.0.2(5000) streaming {sent}");
+        [(1, backend), (2, walsender)].into()
+    }
+
+    #[test]
+    fn a_commit_is_stalled_unless_a_walsender_approaches_it() {
+        let is_stalled =
+            |before, now| has_stalled_commit(&sample("0/900", before), &sample("0/900", now));
+        assert!(!is_stalled("0/100", "0/200"));
+        assert!(is_stalled("0/100", "0/100"));
+        assert!(is_stalled("0/900", "0/A00"), "that standby is asynchronous");
+        let (first, next) = (sample("0/800", "0/900"), sample("0/900", "0/900"));
+        assert!(!has_stalled_commit(&first, &next));
+    }
 }

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use pgherd_postmaster::Postmaster;
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Lsn, Timeline};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
@@ -31,8 +31,8 @@ pub(crate) struct Findings {
     pub warm_wal_end: WarmWalEnd,
     /// Operations must not wait for a session while this is set.
     pub catalog_lock: CatalogLock,
-    /// The titles of the backends that waited for a standby when logins last waited for a lock.
-    pub waiting_commits: Mutex<BTreeSet<String>>,
+    /// The titles of the primary's processes when it last rejected the monitoring query.
+    pub process_titles: Mutex<BTreeMap<i32, String>>,
     /// The postmaster that is known to have written its shutdown checkpoint. A stop and an
     /// observation must agree on it.
     pub archiving: Mutex<Option<Postmaster>>,
