@@ -1,5 +1,6 @@
 //! Inspects, signals and waits for processes that need not be children of this one.
 
+mod disk_writes;
 mod mappings;
 mod pid_fd;
 pub mod proc_files;

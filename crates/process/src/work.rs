@@ -3,6 +3,7 @@
 //! Processes work if they use CPU time, transfer data, or wait for a disk. A process that waits for
 //! a lock or for the network does not.
 
+use crate::disk_writes::written_to_awaited_disk;
 use crate::proc_files;
 use crate::status::Stat;
 use pgherd_clock::boottime;
@@ -15,12 +16,12 @@ const CPU_TICKS_MIN: u64 = 2;
 /// An idle process reads a few bytes whenever a signal wakes it. This is one page of PostgreSQL.
 const BYTES_MIN: u64 = 8192;
 /// A flush transfers no bytes, and one wait lasts until the disk has worked off its whole queue. A
-/// longer wait than this is work only while the host writes back its page cache.
+/// longer wait than this is work only while that disk completes writes.
 const DISK_WAIT_SHORT: Duration = Duration::from_secs(5);
-/// The host may be writing to another disk, while this one hangs.
+/// The writes may be those of other processes, or of another disk.
 const DISK_WAIT_MAX: Duration = Duration::from_secs(600);
-/// Logs and etcd take minutes to write this much, 8 MB on most hosts.
-const WRITEBACK_PAGES_MIN: u64 = 2048;
+/// Logs and etcd take minutes to write this much.
+const DISK_BYTES_MIN: u64 = 8 << 20;
 /// Listing the processes reads all of `/proc`.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -32,6 +33,8 @@ struct Counters {
     /// How often the process has begun to wait.
     waits: u64,
     waits_for_disk: bool,
+    /// The bytes that have been written to that disk, if known.
+    disk_bytes: Option<u64>,
 }
 
 impl Counters {
@@ -42,6 +45,10 @@ impl Counters {
             bytes: sum_of_fields(pid, "io", &["rchar:", "wchar:"]),
             waits: sum_of_fields(pid, "status", &["voluntary_ctxt_switches:"]),
             waits_for_disk: stat.waits_for_disk,
+            disk_bytes: stat
+                .waits_for_disk
+                .then(|| written_to_awaited_disk(pid))
+                .flatten(),
         })
     }
 }
@@ -61,19 +68,10 @@ pub fn written_bytes(pid: i32) -> u64 {
     sum_of_fields(pid, "io", &["wchar:"])
 }
 
-/// The pages that the host has written back since it booted.
-fn written_pages() -> Option<u64> {
-    let text = proc_files::read_text("/proc/vmstat")?;
-    let value = text.lines().find_map(|it| it.strip_prefix("nr_written "))?;
-    value.parse().ok()
-}
-
 /// Compares the counters of processes between samples.
 #[derive(Debug, Default)]
 pub struct WorkMeter {
     samples: BTreeMap<i32, Sample>,
-    /// The value of [`written_pages`] when it last counted as progress.
-    written_pages: u64,
 }
 
 #[derive(Debug)]
@@ -81,6 +79,30 @@ struct Sample {
     counters: Counters,
     /// When the process last began to wait.
     waits: ProgressTimer<u64>,
+    /// The value of `disk_bytes` when it last counted as progress.
+    disk_bytes: Option<u64>,
+}
+
+impl Sample {
+    fn first(counters: Counters, now: Instant) -> Self {
+        Self {
+            counters,
+            waits: ProgressTimer::start(counters.waits, now),
+            disk_bytes: counters.disk_bytes,
+        }
+    }
+
+    /// Records the next counters. Returns whether the process waits for a disk that works.
+    fn advance(&mut self, counters: Counters, now: Instant) -> bool {
+        self.counters = counters;
+        self.waits.observe(counters.waits, now);
+        let written = self.disk_bytes.zip(counters.disk_bytes);
+        let mut limit = DISK_WAIT_SHORT;
+        if written.is_none_or(|(before, now)| now.abs_diff(before) >= DISK_BYTES_MIN) {
+            (self.disk_bytes, limit) = (counters.disk_bytes, DISK_WAIT_MAX);
+        }
+        counters.waits_for_disk && !self.waits.is_stalled(limit, now)
+    }
 }
 
 impl WorkMeter {
@@ -88,38 +110,21 @@ impl WorkMeter {
     /// that sample is only recorded.
     pub fn sample(&mut self, pids: impl IntoIterator<Item = i32>) -> bool {
         let counters = |pid| Some((pid, Counters::read(pid)?));
-        let disk_wait_limit = self.disk_wait_limit(written_pages());
-        let current = pids.into_iter().filter_map(counters);
-        self.compare(current, disk_wait_limit, boottime())
+        self.compare(pids.into_iter().filter_map(counters), boottime())
     }
 
-    fn disk_wait_limit(&mut self, written_pages: Option<u64>) -> Duration {
-        if written_pages.is_some_and(|pages| pages < self.written_pages + WRITEBACK_PAGES_MIN) {
-            return DISK_WAIT_SHORT;
-        }
-        self.written_pages = written_pages.unwrap_or(0);
-        DISK_WAIT_MAX
-    }
-
-    fn compare(
-        &mut self,
-        current: impl Iterator<Item = (i32, Counters)>,
-        disk_wait_limit: Duration,
-        now: Instant,
-    ) -> bool {
-        let previous = std::mem::take(&mut self.samples);
+    fn compare(&mut self, current: impl Iterator<Item = (i32, Counters)>, now: Instant) -> bool {
+        let mut previous = std::mem::take(&mut self.samples);
         let (mut cpu_ticks, mut bytes, mut waits_for_disk) = (0, 0, false);
         for (pid, counters) in current {
-            let mut waits = ProgressTimer::start(counters.waits, now);
-            if let Some(before) = previous.get(&pid) {
-                cpu_ticks += counters.cpu_ticks.saturating_sub(before.counters.cpu_ticks);
-                bytes += counters.bytes.saturating_sub(before.counters.bytes);
-                waits = before.waits;
-                waits.observe(counters.waits, now);
-                waits_for_disk |=
-                    counters.waits_for_disk && !waits.is_stalled(disk_wait_limit, now);
-            }
-            self.samples.insert(pid, Sample { counters, waits });
+            let Some(mut sample) = previous.remove(&pid) else {
+                self.samples.insert(pid, Sample::first(counters, now));
+                continue;
+            };
+            cpu_ticks += counters.cpu_ticks.saturating_sub(sample.counters.cpu_ticks);
+            bytes += counters.bytes.saturating_sub(sample.counters.bytes);
+            waits_for_disk |= sample.advance(counters, now);
+            self.samples.insert(pid, sample);
         }
         cpu_ticks >= CPU_TICKS_MIN || bytes >= BYTES_MIN || waits_for_disk
     }
@@ -165,12 +170,8 @@ mod tests {
 
     fn has_worked_after(seconds: u64, before: Counters, now: Counters) -> bool {
         let mut meter = WorkMeter::default();
-        assert!(!meter.compare([(1, before)].into_iter(), DISK_WAIT_MAX, Instant::default()));
-        meter.compare(
-            [(1, now)].into_iter(),
-            DISK_WAIT_MAX,
-            Instant::from_millis(seconds * 1000),
-        )
+        assert!(!meter.compare([(1, before)].into_iter(), Instant::default()));
+        meter.compare([(1, now)].into_iter(), Instant::from_millis(seconds * 1000))
     }
 
     fn has_worked(before: Counters, now: Counters) -> bool {
@@ -183,6 +184,7 @@ mod tests {
             bytes,
             waits,
             waits_for_disk,
+            disk_bytes: None,
         }
     }
 
@@ -195,20 +197,24 @@ mod tests {
     }
 
     #[test]
-    fn a_long_wait_for_the_disk_is_progress_only_while_the_host_writes() {
+    fn a_long_wait_is_progress_only_while_the_disk_completes_writes() {
         let mut meter = WorkMeter::default();
-        let mut works = |seconds: u64, written_pages| {
-            let limit = meter.disk_wait_limit(written_pages);
-            let flushing = [(1, counters(5, 100, 7, true))].into_iter();
-            meter.compare(flushing, limit, Instant::from_millis(seconds * 1000))
+        let mut works = |seconds: u64, megabytes: Option<u64>| {
+            let flushing = Counters {
+                disk_bytes: megabytes.map(|megabytes| megabytes << 20),
+                ..counters(5, 100, 7, true)
+            };
+            meter.compare(
+                [(1, flushing)].into_iter(),
+                Instant::from_millis(seconds * 1000),
+            )
         };
-        works(0, Some(10_000));
-        assert!(works(4, Some(10_000)));
-        assert!(!works(5, Some(11_000)));
-        assert!(works(30, Some(12_048)));
-        assert!(!works(31, Some(12_100)));
+        works(0, Some(100));
+        assert!(works(4, Some(100)));
+        assert!(!works(5, Some(104)));
+        assert!(works(30, Some(108)));
+        assert!(!works(31, Some(109)));
         assert!(works(32, None), "an unknown rate is no proof of a hang");
-        assert!(written_pages().is_some());
     }
 
     #[test]
