@@ -10,6 +10,7 @@ pub(crate) mod clone;
 pub(crate) mod copy_slots;
 mod crash_restart;
 pub(crate) mod custom_bootstrap;
+mod first_checkpoint;
 pub(crate) mod follow;
 pub mod from_repository;
 pub(crate) mod initdb;

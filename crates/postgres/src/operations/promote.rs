@@ -7,7 +7,7 @@ use crate::config_files::restore_command::{self, HangingCommand};
 use crate::config_files::{Recovery, warm_reload};
 use crate::data_dir::contents::observe_data_directory;
 use crate::data_dir::{promotion_floor, timeline_files};
-use crate::operations::checkpoint::checkpoint;
+use crate::operations::first_checkpoint;
 use crate::operations::start::start_replica;
 use crate::operations::stop::stop_fast;
 use crate::process::control::OperationControl;
@@ -108,7 +108,7 @@ pub async fn promote(
     // The recovery targets stay in the file. If they were removed, the running server would show a
     // pending restart.
     reload::rewrite(server, Recovery::Standby(None), Reload::Always).await?;
-    checkpoint_in_background(server);
+    first_checkpoint::run_in_background(server);
     Ok(())
 }
 
@@ -243,35 +243,4 @@ fn verify(wanted: Timeline, promotion: &Promotion) -> Outcome<()> {
         "PostgreSQL was promoted to timeline {reached} instead of {wanted}: the archive contains \
          history files of timelines that are unknown to the cluster"
     )
-}
-
-/// Runs a checkpoint, because `pg_control` shows the old timeline until then. pg_rewind and a
-/// restart would be misled by it.
-fn checkpoint_in_background(server: &Arc<Postgres>) {
-    let server = server.clone();
-    let work = move || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build();
-        let result = runtime.map(|r| r.block_on(checkpoint(&server, drop)));
-        // A shutdown interrupts the statement, and writes a checkpoint itself.
-        let postmaster = find_postmaster(&server.options.data_dir);
-        if let Ok(Err(e)) = result
-            && postmaster.is_some_and(|it| it.accepts_clients())
-        {
-            log_warning!(
-                "could not complete the checkpoint after the promotion: {e}",
-                hint = "run CHECKPOINT, because rewinds of other members wait for it"
-            );
-        }
-    };
-    let spawned = std::thread::Builder::new()
-        .name("checkpoint".to_owned())
-        .spawn(work);
-    if let Err(e) = spawned {
-        log_warning!(
-            "could not start the checkpoint after the promotion: {e}",
-            hint = "run CHECKPOINT, because rewinds of other members wait for it"
-        );
-    }
 }
