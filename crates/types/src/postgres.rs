@@ -339,6 +339,13 @@ impl Promotion {
     pub fn timeline(&self) -> Timeline {
         self.control.wal_timeline()
     }
+
+    /// Where the new timeline begins; zero if its history file is unreadable.
+    pub fn switch_point(&self) -> Lsn {
+        self.history
+            .last()
+            .map_or(Lsn(0), |parent| parent.switch_lsn)
+    }
 }
 
 /// Why a standby has not reached a consistent state and so accepts no connections.

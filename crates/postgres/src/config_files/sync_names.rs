@@ -278,6 +278,14 @@ async fn is_asleep_in_main_loop(session: &Session, checkpointer: i32) -> bool {
         && sleep_number(checkpointer) == Some(before)
 }
 
+/// Waits until the checkpointer has read the value of the last completed change.
+pub(crate) async fn await_checkpointer(server: &Postgres) -> Result<()> {
+    let session = queries::open(server)
+        .await
+        .context("could not connect to PostgreSQL")?;
+    wait_for_checkpointer(&session, Instant::now()).await
+}
+
 /// Waits until the checkpointer has read the new value. Until then commits do not wait for
 /// standbys.
 async fn wait_for_checkpointer(session: &Session, started_at: Instant) -> Result<()> {

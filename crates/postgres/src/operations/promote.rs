@@ -104,11 +104,12 @@ pub async fn promote(
         control.notify_promotion(promotion.clone());
     }
     forget_promotion(server);
-    verify(timeline, &reached?)?;
+    let promotion = reached?;
+    verify(timeline, &promotion)?;
     // The recovery targets stay in the file. If they were removed, the running server would show a
     // pending restart.
     reload::rewrite(server, Recovery::Standby(None), Reload::Always).await?;
-    first_checkpoint::run_in_background(server);
+    first_checkpoint::run_in_background(server, &promotion);
     Ok(())
 }
 
@@ -220,8 +221,7 @@ fn wait_until_writable(
 }
 
 fn require_floor(floor: Lsn, promotion: Promotion) -> Outcome<Promotion> {
-    let parent = promotion.history.last();
-    let switch_point = parent.map_or(Lsn(0), |parent| parent.switch_lsn);
+    let switch_point = promotion.switch_point();
     if switch_point >= floor {
         return Ok(promotion);
     }

@@ -8,7 +8,7 @@ use crate::server::files;
 use crate::server::state_dir::StateDir;
 use parking_lot::{Mutex, MutexGuard};
 use pgherd_state_file::names;
-use pgherd_types::bail;
+use pgherd_types::{StandbyNames, bail};
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -72,6 +72,17 @@ impl StandbyNamesOwner {
     /// The value that pgherd has set; `None` if the user's value applies.
     pub fn set_by_agent(&self) -> Option<String> {
         self.inner().set.clone()
+    }
+
+    /// Whether the effective value lists standbys, and all of them are pending.
+    pub fn awaits_first_admission(&self) -> bool {
+        let inner = self.inner();
+        let effective = match inner.unsettled {
+            true => &inner.former,
+            false => inner.set.as_deref().unwrap_or_default(),
+        };
+        let listed = StandbyNames::read(effective);
+        !listed.pending.is_empty() && listed.pending == listed.names
     }
 
     /// Saves the value, so that it survives a restart of pgherd. Blocks on disk I/O. Does not write
