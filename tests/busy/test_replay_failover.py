@@ -9,7 +9,7 @@ from harness.clients import Client, Pacing
 from harness.wait import wait_until
 
 from .cluster import OUTAGE_TIMEOUT, SHORT_TTL
-from .sessions import CONFLICTS, blocked_replay, bootstrap_for_reports, session, surviving_sessions
+from .sessions import CONFLICTS, blocked_replay, bootstrap_for_reports, session, session_state, surviving_sessions
 from .variants import variants
 
 # The default of max_standby_streaming_delay, in seconds.
@@ -81,3 +81,16 @@ def test_reports_that_reconnect_do_not_prolong_a_failover(cluster) -> None:
     assert standby.log_file.read_text().count("terminating session") < 150
     wait_until("the configured delay applies again", lambda: standby.scalar("SHOW max_standby_streaming_delay") == "-1")
     assert cluster.assert_recovers() is standby
+
+
+@variants("witness")
+def test_with_remote_apply_commits_do_not_wait_for_a_report(cluster) -> None:
+    cluster.dynamic["postgresql"]["parameters"]["synchronous_commit"] = "remote_apply"
+    primary = bootstrap_for_reports(cluster)
+    (standby,) = cluster.synchronous_standbys()
+    conflict = CONFLICTS["table_lock"]
+    with surviving_sessions(standby), session(standby, *conflict.report, database="reports") as report:
+        primary.query(conflict.change[0], dbname="reports")
+        assert cluster.wait_for_writes() is primary
+        wait_until("the report has ended", lambda: session_state(standby, report) is None)
+    cluster.assert_commits_waited()

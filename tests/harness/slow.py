@@ -7,6 +7,7 @@ Each part works for pgherd and for Patroni, and affects only the given cluster:
 """
 
 import contextlib
+import os
 import subprocess
 import threading
 from collections.abc import Callable, Iterator
@@ -27,6 +28,7 @@ LINK_MBIT = 100
 # Fits into the default `shared_buffers`.
 DIRTY_BYTES = 100 * MB
 STATEMENT_TIMEOUT_S = 300
+TABLESPACE = "separate"
 
 _DISK_BYTES = 2 << 30
 _PAGE_BYTES = 8192
@@ -44,6 +46,36 @@ def own_disks(cluster: Cluster) -> Iterator[None]:
             # PostgreSQL's log is on the disk, and must outlive it.
             stack.callback(save_logs, disk.path, node.home / "disk-logs")
         yield
+
+
+def create_tablespace(primary: Node, disk: Disk) -> None:
+    """TABLESPACE is on `disk` on this node, and in the data directory on the others. The disk must be older than the server."""
+    with Session(primary.conninfo(connect_timeout=10)) as session:
+        session.query("SET allow_in_place_tablespaces = on")
+        session.query(f"CREATE TABLESPACE {TABLESPACE} LOCATION ''")
+    (directory,) = (primary.data_dir / "pg_tblspc").iterdir()
+    subprocess.run(["mv", directory, disk.path], check=True)
+    directory.symlink_to(disk.path / directory.name)
+
+
+@contextlib.contextmanager
+def busy_disk(node: Node) -> Iterator[None]:
+    """Another process writes 16 MB/s to the disk of the data directory."""
+    stopping = threading.Event()
+
+    def write() -> None:
+        with (node.data_dir.parent / "other-writes").open("wb") as file:
+            while not stopping.wait(0.25):
+                os.pwrite(file.fileno(), bytes(4 * MB), 0)
+                os.fsync(file.fileno())
+
+    thread = threading.Thread(target=write, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        stopping.set()
+        thread.join()
 
 
 @contextlib.contextmanager

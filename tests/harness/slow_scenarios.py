@@ -7,19 +7,33 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
+import psycopg
+
 from harness.clients import Client, Pacing, Session, Target, query, query_value
 from harness.disturbances import DEFAULT_TTL, FAILOVER_TIMEOUT_S, Machines
 from harness.impact import server_start
 from harness.network import entered
 from harness.node import Node
 from harness.products import Product
-from harness.slow import LINK_MBIT, MB, STATEMENT_TIMEOUT_S, fill_buffers, long_checkpoint, shaped_links, slow_disk
+from harness.slow import (
+    DIRTY_BYTES,
+    LINK_MBIT,
+    MB,
+    STATEMENT_TIMEOUT_S,
+    fill_buffers,
+    long_checkpoint,
+    shaped_links,
+    slow_checkpointer,
+    slow_disk,
+    write_ballast_synchronously,
+)
 from harness.slow_cluster import Measurement, Outcome, running_cluster
 from harness.wait import wait_until
 
 # Twice as long as the slowest scenario should take.
 OPERATION_TIMEOUT_S = 240
 LOCK_WAIT_S = 2 * DEFAULT_TTL
+PROMOTION_CHECKPOINT_S = 60
 
 # Rows of this size are neither compressed nor moved to a TOAST table.
 _BULK_ROW_BYTES = 1900
@@ -61,7 +75,7 @@ def _candidate(measurement: Measurement) -> Node:
     return measurement.cluster.synchronous_standbys()[0]
 
 
-def _switch_over(measurement: Measurement) -> None:
+def switch_over(measurement: Measurement) -> None:
     cluster, primary = measurement.cluster, measurement.primary
     started_at = server_start(primary)
     _require(measurement, "switchover", "--candidate", _candidate(measurement).name)
@@ -114,7 +128,7 @@ def _with_checkpoint(name: str, label: str, seconds: int, operation: Callable[[M
 
 
 def switchover(checkpoint_s: int) -> Scenario:
-    return _with_checkpoint("switchover", "switchover", checkpoint_s, _switch_over)
+    return _with_checkpoint("switchover", "switchover", checkpoint_s, switch_over)
 
 
 def canceled_switchover(checkpoint_s: int) -> Scenario:
@@ -133,7 +147,7 @@ def _leave_slow_volume(measurement: Measurement) -> None:
     fill_buffers(measurement.cluster, measurement.primary)
     with slow_disk(measurement.primary, 2 * MB):
         measurement.start()
-        _switch_over(measurement)
+        switch_over(measurement)
 
 
 def _load(session: Session, size_bytes: int) -> None:
@@ -214,9 +228,41 @@ def _retry_bulk_load(measurement: Measurement) -> None:
         wait_until("the standby has caught up", lambda: loads[successor].has_committed and "streaming" in standby_states(), OPERATION_TIMEOUT_S, 0.5)
 
 
+def _load_under_catalog_lock(measurement: Measurement) -> None:
+    """The standbys need about 50 s to receive the load, and every commit waits behind it."""
+    cluster, primary = measurement.cluster, measurement.primary
+    with Session(primary.conninfo(connect_timeout=10, tcp_user_timeout=0)) as session, shaped_links(cluster):
+        session.query(_CREATE_BULK)
+        # A session reads pg_authid for its first statements.
+        _load(session, MB)
+        measurement.start()
+        with _authentication_blocked(primary), contextlib.suppress(psycopg.OperationalError):
+            _load(session, 300 * MB)
+
+
+def _fail_over_without_standby(measurement: Measurement) -> None:
+    """Like a standby that needs a rewind or has much to replay, the survivor does not connect."""
+    cluster, primary = measurement.cluster, measurement.primary
+    survivors = cluster.others(primary)
+    names = [node.name for node in survivors]
+    fill_buffers(cluster, primary)
+    with contextlib.ExitStack() as faults:
+        for node in survivors:
+            write_ballast_synchronously(node)
+            faults.enter_context(slow_checkpointer(node, DIRTY_BYTES // PROMOTION_CHECKPOINT_S))
+        measurement.start()
+        faults.enter_context(cluster.network.ports_blocked(names[:1], names[1:], range(primary.port, primary.port + 1)))
+        faults.enter_context(Machines(cluster, primary).powered_off(primary.name))
+        wait_until("a new primary", lambda: any(node.rest.healthy("/primary") for node in survivors), FAILOVER_TIMEOUT_S)
+        since = time.monotonic()
+        wait_until("a commit on the new primary", lambda: measurement.writers.acks(since=since), OPERATION_TIMEOUT_S)
+
+
 SLOW_VOLUME = Scenario("slow_volume", "switchover away from a volume that writes 2 MB/s, with 100 MB dirty", _leave_slow_volume)
 CATALOG_LOCK = Scenario(
     "catalog_lock", f"asynchronous, {LINK_MBIT} Mbit/s: `VACUUM FULL pg_authid` waits for {LOCK_WAIT_S} s while open sessions commit",
     _wait_for_catalog_lock, init_options=("--async",),
 )
 BULK_LOAD = Scenario("bulk_load", f"a bulk load of 400 MB is retried right after a failover, at {LINK_MBIT} Mbit/s", _retry_bulk_load)
+LOCKED_BULK_LOAD = Scenario("locked_bulk_load", f"logins wait for a lock while commits wait behind a bulk load, at {LINK_MBIT} Mbit/s", _load_under_catalog_lock)
+LATE_SURVIVOR = Scenario("late_survivor", f"failover; the survivor does not connect, and the checkpoint takes {PROMOTION_CHECKPOINT_S} s", _fail_over_without_standby)

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 
 from harness import slow_scenarios
+from harness.disturbances import DEFAULT_TTL
 from harness.slow_cluster import Outcome
 from harness.slow_scenarios import Scenario
 
@@ -20,3 +21,10 @@ def test_commits_wait_for_a_standby_that_catches_up_after_a_failover(measure: Me
     assert outcome.lost_commits == 0
     assert outcome.asynchronous_s == 0
     assert outcome.primary == "moved"
+
+
+def test_primary_is_kept_while_logins_wait_and_commits_wait_for_a_bulk_load(measure: Measure) -> None:
+    outcome = measure(slow_scenarios.LOCKED_BULK_LOAD)
+    assert outcome.lost_commits == 0
+    assert outcome.primary == "kept"
+    assert outcome.write_gap_s > DEFAULT_TTL, "the link did not delay the commits"

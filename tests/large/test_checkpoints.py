@@ -1,11 +1,15 @@
 """The checkpoint before a planned shutdown is not downtime, however long it takes."""
 
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
 from harness import slow_scenarios
-from harness.slow_cluster import Outcome
+from harness.disks import Disk
+from harness.products import Product
+from harness.slow import MB, TABLESPACE, busy_disk, create_tablespace
+from harness.slow_cluster import Measurement, Outcome, running_cluster
 from harness.slow_scenarios import Scenario
 
 Measure = Callable[[Scenario], Outcome]
@@ -56,4 +60,25 @@ def test_switchover_away_from_a_slow_volume(measure: Measure) -> None:
     assert outcome.lost_commits == 0
     assert not outcome.unclean_stop
     assert not outcome.error
+    assert outcome.primary == "moved"
+
+
+def test_commits_do_not_wait_for_the_checkpoint_after_a_promotion(measure: Measure) -> None:
+    outcome = measure(slow_scenarios.LATE_SURVIVOR)
+    assert outcome.lost_commits == 0
+    assert outcome.primary == "moved"
+    assert outcome.write_gap_s < slow_scenarios.PROMOTION_CHECKPOINT_S / 2
+
+
+def test_switchover_away_from_a_hung_tablespace_of_a_busy_host(scratch_dir: Path, pgherd: Product) -> None:
+    with Disk(scratch_dir / "tablespace", 64 * MB) as disk, running_cluster(scratch_dir, pgherd, pgherd) as cluster, Measurement(cluster) as measurement:
+        primary = measurement.primary
+        create_tablespace(primary, disk)
+        primary.query(f"CREATE TABLE dirty TABLESPACE {TABLESPACE} AS SELECT generate_series(1, 10000)")
+        measurement.start()
+        with busy_disk(primary), disk.frozen():
+            slow_scenarios.switch_over(measurement)
+        outcome = measurement.finish()
+    print(f"\n{outcome}")
+    assert outcome.lost_commits == 0
     assert outcome.primary == "moved"
