@@ -9,6 +9,8 @@ use pgherd_types::{Cluster, HostReport};
 use std::time::Duration;
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+const UNLOGGED_BUFFERS: &str = "before PostgreSQL 19, only the shutdown writes the dirty buffers of \
+    unlogged tables, so writes pause until it has done so; truncate large ones first";
 
 pub async fn warn(session: &Session<'_>, scope: &str, cluster: &Cluster, action: &str) {
     let print = |text| {
@@ -44,6 +46,7 @@ pub async fn warn(session: &Session<'_>, scope: &str, cluster: &Cluster, action:
         report.unlogged_tables.extend(missing);
         if let Some(warning) = report.unlogged_warning() {
             print(warning);
+            print(UNLOGGED_BUFFERS.to_owned());
         }
     }
     for member in cluster.members.keys() {

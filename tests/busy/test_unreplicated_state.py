@@ -29,6 +29,7 @@ def test_a_rolling_restart_names_what_it_loses_and_restores_the_counters(cluster
     result = cluster.local_cli(standby, "restart", cluster.scope, "--rolling", "--force")
     result.check_returncode()
     assert "postgres.public.carts" in result.stderr and "debezium" in result.stderr, result
+    assert "writes pause" in result.stderr, result
     assert "sequences: postgres.public.carts, postgres.public.tickets" in primary.log_file.read_text()
     assert cluster.assert_recovers() is standby
     wait_until("the dead rows are counted", lambda: standby.scalar("SELECT pg_stat_get_dead_tuples('orders'::regclass)") == 900)

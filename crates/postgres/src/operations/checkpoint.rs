@@ -1,6 +1,7 @@
 //! Runs a checkpoint for as long as the checkpointer makes progress.
 
 use crate::server::Postgres;
+use crate::server::control_data::major_version;
 use crate::server::session::{Session, own_address};
 use pgherd_postmaster::{checkpointer, find_postmaster};
 use pgherd_process::task::spawn_blocking;
@@ -19,11 +20,19 @@ pub async fn checkpoint(server: &Postgres, report: impl FnMut(u64)) -> Result<()
     let statement = async {
         let (options, address) = (server.current(), own_address(server));
         let session = Session::open(&options, &address, STATEMENT_TIMEOUT).await?;
-        session.rows("CHECKPOINT", STATEMENT_TIMEOUT).await
+        session.rows(statement_for(server), STATEMENT_TIMEOUT).await
     };
     tokio::select! {
         rows = statement => rows.map(drop).context("the checkpoint failed"),
         stalled = watch_checkpointer(server, report) => stalled,
+    }
+}
+
+/// Before version 19, only the shutdown checkpoint writes the buffers of unlogged tables.
+fn statement_for(server: &Postgres) -> &'static str {
+    match major_version(&server.options.data_dir) {
+        Some(19..) => "CHECKPOINT (FLUSH_UNLOGGED)",
+        _ => "CHECKPOINT",
     }
 }
 
