@@ -3,7 +3,8 @@
 //! Outside strict mode its commits continue without standbys. In strict mode they would wait until
 //! the link is repaired, so the leader steps down. That requires two standbys that keep replying
 //! without receiving WAL: the fault is then on the leader's side, and the successor has a standby.
-//! A standby that hangs on its own disk does not reply.
+//! A standby that hangs on its own disk does not reply. With a single standby, the successor would
+//! need the same link for its own commits.
 
 use crate::View;
 use crate::leader::step_down::{Cause, step_down};

@@ -42,7 +42,8 @@ use pgherd_types::{
 /// How long the leader waits before the shutdown for a candidate to start streaming. PostgreSQL
 /// retries the connection every 5 s.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the leader waits for a candidate to replay the WAL from before the request.
+/// How long the leader waits for a candidate to replay the WAL from before the request. This limits
+/// the replay lag, for which writes would pause, so a candidate that merely advances does not pass.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A promotion ends a pause of replay, and replays this much WAL within a second.
 const PAUSED_BACKLOG_MAX_BYTES: u64 = 64 << 20;
