@@ -251,6 +251,7 @@ pub fn role(view: &View, now: Instant) -> Role {
     let Some(control) = postgres.control() else {
         return Role::Uninitialized;
     };
+    let operation = view.operation.as_ref().map(|running| &running.operation);
     match &postgres.server {
         Server::Running(r) | Server::Refusing(r) if !r.in_recovery => Role::Primary,
         _ if control.standby_signal
@@ -261,6 +262,8 @@ pub fn role(view: &View, now: Instant) -> Role {
         }
         _ if control.standby_signal => Role::Replica,
         _ if view.leads(now) => Role::Primary,
+        // An election may wait for this evidence, and a start can include a long recovery.
+        _ if matches!(operation, Some(Operation::StartReplica { .. })) => Role::Replica,
         _ => Role::Demoted,
     }
 }
@@ -356,6 +359,20 @@ mod tests {
             OperationEnd::Failed("no space left".into()),
         );
         assert_eq!(phase(&failed.build().0), ServerPhase::StartFailed);
+    }
+
+    #[test]
+    fn a_former_primary_is_a_replica_as_soon_as_it_starts_as_one() {
+        let case = replica().stopped();
+        let (mut view, now) = case.with_control(|it| it.standby_signal = false).build();
+        assert_eq!(role(&view, now.mono), Role::Demoted);
+        view.operation = Some(crate::state::view::RunningOperation {
+            id: pgherd_types::OperationId(1),
+            operation: Operation::StartReplica { upstream: None },
+            since: now.mono,
+            cancelled: false,
+        });
+        assert_eq!(role(&view, now.mono), Role::Replica);
     }
 
     #[test]
