@@ -19,7 +19,7 @@ const CHUNK_MS: u64 = 100;
 const LOAD_BYTES: u64 = 200 << 20;
 /// A transfer of up to this duration must not make commits asynchronous.
 const TOLERATED_TRANSFER_MS: u64 = 45_000;
-/// No commit may wait this long for a walsender in state `catchup`.
+/// No commit may wait this long for a walsender in state `catchup`, or behind a failed link.
 const COMMIT_WAIT_MAX_MS: u64 = 30_000;
 
 #[derive(Copy, Clone, Debug)]
@@ -30,6 +30,8 @@ pub struct SlowLinks {
     reconnects: bool,
     /// The load is the first transaction after a failover.
     follows_failover: bool,
+    /// The first primary's link delivers replies, but no WAL, as behind an MTU black hole.
+    loses_wal: bool,
     is_loaded: bool,
     /// The surviving standby has diverged in the failover, so commits need not wait for it.
     awaits_rewind: bool,
@@ -51,6 +53,7 @@ impl Setup {
             },
             reconnects: rng.permille(500),
             follows_failover: rng.permille(400),
+            loses_wal: false,
             is_loaded: false,
             awaits_rewind: false,
         };
@@ -81,6 +84,20 @@ impl Setup {
             slow_links: Some(links),
             ..Self::focused(seed, None, &[Fault::NodeDeath])
         }
+    }
+
+    /// From the bulk load on, the WAL of the first primary reaches neither of its two standbys.
+    pub fn with_black_hole(seed: u64) -> Self {
+        let mut setup = Self::with_slow_links(seed);
+        (setup.nodes, setup.faults) = (3, Vec::new());
+        setup.settings.sync.strict = seed.is_multiple_of(2);
+        setup.slow_links = setup.slow_links.map(|links| SlowLinks {
+            reconnects: false,
+            follows_failover: false,
+            loses_wal: true,
+            ..links
+        });
+        setup
     }
 
     /// The primary fails while one standby receives WAL late, so the other one may be ahead.
@@ -140,6 +157,9 @@ impl World {
         else {
             return;
         };
+        if links.loses_wal && upstream == 0 {
+            return;
+        }
         let end = here.wal_end + links.chunk_bytes();
         let ((timeline, history), vacuumed) = (there.lineage_at(end), here.logical.vacuumed);
         let pg = &mut self.nodes[n].pg;
@@ -194,7 +214,13 @@ impl World {
         let oldest = sync.waiting.first().map_or(self.now, |commit| commit.since);
         let all_catch_up = sync.senders.iter().all(|sender| sender.is_catching_up);
         let has_standby = !sync.senders.is_empty();
-        if links.transfer_ms <= TOLERATED_TRANSFER_MS {
+        if links.loses_wal {
+            if self.now > oldest + COMMIT_WAIT_MAX_MS {
+                self.fail(
+                    "L15: commits wait for ttl on a primary whose link has failed".to_owned(),
+                );
+            }
+        } else if links.transfer_ms <= TOLERATED_TRANSFER_MS {
             let receives = |sender: &Sender| {
                 sender.switch_point.is_none() && self.has_backlog(sender.standby, n)
             };

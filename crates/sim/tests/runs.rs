@@ -114,6 +114,14 @@ fn commits_wait_for_a_slow_standby_unless_it_is_hopelessly_far_behind() {
 }
 
 #[test]
+fn commits_resume_within_ttl_if_the_primarys_link_delivers_no_wal() {
+    let summary = explore(1..21, 3, Setup::with_black_hole);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    let expected = ["reason:SteppingDownFailedLink".to_owned()];
+    assert_eq!(summary.missing(expected), [""; 0]);
+}
+
+#[test]
 fn a_standby_that_is_ahead_of_the_new_primary_acknowledges_nothing() {
     let summary = explore(1..61, 3, Setup::with_standby_ahead);
     assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
