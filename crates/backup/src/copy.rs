@@ -13,11 +13,12 @@ use pgherd_postgres::operations::from_repository::recovery_parameters;
 use pgherd_postgres::operations::start::READY_POLL_INTERVAL;
 use pgherd_postgres::process::control::OperationControl;
 use pgherd_postgres::process::error::{OperationError, Outcome, Tried};
+use pgherd_postgres::repository::Repository;
 use pgherd_postgres::repository::copy_plan::CopyPlan;
-use pgherd_postgres::repository::{LONG_LIMIT, Repository};
 use pgherd_postgres::server::control_data::{ControlFile, major_version};
-use pgherd_postgres::server::programs::tail;
+use pgherd_postgres::server::programs::{ProgramOutput, tail};
 use pgherd_postgres::server::state_dir::write_private;
+use pgherd_postgres::server::time_limit::LONG_LIMIT;
 use pgherd_postgres::server::{KILL_TIMEOUT, files};
 use pgherd_postgres::settings::options::PostgresOptions;
 use pgherd_postmaster::{Killer, PidFileStatus, find_postmaster};
@@ -26,13 +27,14 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 /// The longest path of a Unix socket's directory.
 const SOCKET_DIRECTORY_MAX: usize = 86;
-/// `pg_ctl` only has to wait for the start of recovery, or for a shutdown checkpoint.
-const CONTROL_TIMEOUT_S: &str = "3600";
+/// Three years. `pg_ctl` cannot measure the server's progress, and its timeout cannot be disabled.
+const PG_CTL_TIMEOUT_S: &str = "100000000";
 /// The parameters that the recovered data depends on, and their names in `pg_controldata`.
 const LIMITS: [(&str, &str); 2] = [
     ("max_prepared_transactions", "max_prepared_xacts setting"),
@@ -203,8 +205,11 @@ impl<'a> RecoveredCopy<'a> {
         parameters.extend(fixed.map(|(name, value)| (name.to_owned(), value.to_owned())));
         self.configure(parameters, "recovery.signal")?;
         self.pg_ctl("start")?;
+        let postmaster = find_postmaster(&self.data_dir()).ok_or_else(|| self.server_failure())?;
+        let mut check_progress = LONG_LIMIT.watch(postmaster.pid);
         loop {
             self.control.check_cancelled()?;
+            check_progress().map_err(|stall| err!("the recovery of the backup {stall}"))?;
             match find_postmaster(&self.data_dir()) {
                 Some(it) if it.status == PidFileStatus::Ready => return Ok(()),
                 Some(_) => std::thread::sleep(READY_POLL_INTERVAL),
@@ -269,20 +274,24 @@ impl<'a> RecoveredCopy<'a> {
                 action,
                 "--silent",
                 "--timeout",
-                CONTROL_TIMEOUT_S,
+                PG_CTL_TIMEOUT_S,
                 "--pgdata",
             ])
             .arg(self.data_dir());
         command.arg("--log").arg(self.dir.join("postgres.log"));
-        let log = self.dir.join("pg_ctl.log");
-        let output = self
-            .options
-            .run_long("pg_ctl", command, &log, self.control, |_| Ok(()))?;
-        let _ = files::remove(&log);
+        let output = self.run_client("pg_ctl", command)?;
+        let _ = files::remove(&self.dir.join("pg_ctl.log"));
         output
             .success
             .then_some(())
             .ok_or_else(|| self.server_failure())
+    }
+
+    /// Runs a command that is idle while the copy's server works. Its output is in `<tool>.log`.
+    fn run_client(&self, tool: &str, command: Command) -> Outcome<ProgramOutput> {
+        let (data_dir, log) = (self.data_dir(), self.dir.join(format!("{tool}.log")));
+        let limit = LONG_LIMIT.including_server(&data_dir);
+        (self.options).run_within(limit, tool, command, &log, self.control, |_| Ok(()))
     }
 
     fn server_failure(&self) -> OperationError {
@@ -324,10 +333,7 @@ impl<'a> RecoveredCopy<'a> {
                 "-c default_transaction_read_only=off -c statement_timeout=0",
             )
             .env_remove("PGHOSTADDR");
-        let log = self.dir.join("pg_amcheck.log");
-        let output =
-            self.options
-                .run_long("pg_amcheck", command, &log, self.control, |_| Ok(()))?;
+        let output = self.run_client("pg_amcheck", command)?;
         match output.success {
             true => Ok(true),
             false => bail!(

@@ -47,8 +47,6 @@ use tempfile::TempDir;
 const PUSH_TIMEOUT: Duration = Duration::from_secs(120);
 /// For a command that fetches one file, or lists the repository.
 const SHORT_LIMIT: TimeLimit<'_> = TimeLimit::without_progress(Duration::from_secs(120));
-/// For a command that processes whole backups. It may be idle during a checkpoint.
-pub const LONG_LIMIT: TimeLimit<'_> = TimeLimit::without_progress(Duration::from_secs(3600));
 
 pub fn repository_full() -> Error {
     err!(

@@ -6,6 +6,7 @@ use crate::process::control::OperationControl;
 use crate::process::environment::{prefer_password_file, remove_agent_variables};
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
+use crate::server::time_limit::TimeLimit;
 use pgherd_types::{bail, err};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -26,8 +27,19 @@ pub(crate) struct Tool<'a> {
 }
 
 impl Tool<'_> {
-    /// Runs the command. An error quotes the end of its output.
+    /// Runs the command without a time limit. A user's command may wait for a volume snapshot or a
+    /// remote service, which cannot be distinguished from a hang.
     pub fn run(self, server: &Postgres, control: &OperationControl) -> Outcome<()> {
+        self.run_within(TimeLimit::default(), server, control)
+    }
+
+    /// An error quotes the end of the command's output.
+    pub fn run_within(
+        self,
+        limit: TimeLimit<'_>,
+        server: &Postgres,
+        control: &OperationControl,
+    ) -> Outcome<()> {
         let words = words(self.command).ok_or_else(|| {
             err!(
                 "{}: the command is empty or has an unterminated quote",
@@ -55,7 +67,7 @@ impl Tool<'_> {
         let note = |pid| note_tagged(server, self.operation, Some(pid), Some(&tag));
         let output = server
             .options
-            .run_long(program, command, &log, control, note);
+            .run_within(limit, program, command, &log, control, note);
         if output.as_ref().is_ok_and(|it| it.success) {
             return Ok(());
         }

@@ -23,6 +23,7 @@ use crate::server::control_data::major_version;
 use crate::server::entries::Entry;
 use crate::server::file_modes::write_server_file;
 use crate::server::session::{STATEMENT_TIMEOUT, Session};
+use crate::server::time_limit::LONG_LIMIT;
 use crate::server::{Postgres, files};
 use crate::settings::backup::{BackupSource, PROGRAM};
 use crate::settings::options::PostgresOptions;
@@ -89,7 +90,7 @@ pub(crate) fn overwrite(
         operation,
         log: format!("{}/{RESTORE_LOG}", names::BACKUP_DIR),
     };
-    tool.run(server, repository.control)?;
+    tool.run_within(LONG_LIMIT, server, repository.control)?;
     let log = files::read(&server.options.backup_dir().join(RESTORE_LOG))?.unwrap_or_default();
     repository.parse(&String::from_utf8_lossy(&log));
     RecordedFailure::Checksums.set(&server.options, None)?;

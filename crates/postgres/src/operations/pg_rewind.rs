@@ -11,7 +11,7 @@ use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::control_data::major_version;
 use crate::server::programs::{ProgramOutput, tail};
-use crate::server::time_limit::TimeLimit;
+use crate::server::time_limit::{LONG_LIMIT, TimeLimit};
 use crate::server::{Postgres, files};
 use crate::settings::options::argument;
 use pgherd_state_file::names;
@@ -42,8 +42,6 @@ const FETCHES_WAL: u32 = 13;
 const KNOWS_CONFIG_FILE: u32 = 15;
 /// An archive may take minutes to respond.
 const FETCH_LIMIT: TimeLimit<'_> = TimeLimit::for_wal_segment(Duration::from_secs(600));
-/// pg_rewind is idle while the source lists its files.
-const REWIND_LIMIT: TimeLimit<'_> = TimeLimit::without_progress(Duration::from_secs(3600));
 /// Each round fetches one WAL file that was missing.
 const ROUNDS_MAX: usize = 1000;
 /// pg_rewind logs this when it has read all WAL and begins to copy.
@@ -202,14 +200,7 @@ impl<'a> PgRewind<'a> {
         self.source.configure(&mut command);
         let note = |pid| rewind_marker::note(self.server, pid);
         self.source.watched(control, |control| {
-            options.run_within(
-                REWIND_LIMIT,
-                "pg_rewind",
-                command,
-                &self.log(),
-                control,
-                note,
-            )
+            options.run_within(LONG_LIMIT, "pg_rewind", command, &self.log(), control, note)
         })
     }
 

@@ -76,7 +76,8 @@ impl<'a> PrivateServer<'a> {
     }
 
     /// Starts a server that accepts no connections, waits for the end of its recovery, and stops
-    /// it.
+    /// it. Recovery has no time limit, because a user's `restore_command` may wait for a remote
+    /// service.
     pub fn recover(server: &'a Postgres, dir: &Path, control: &OperationControl) -> Outcome<()> {
         // Without hot standby the parameters may be smaller than on the server of the backup, and
         // recovery cannot pause. A pause would last forever, because no session could resume

@@ -4,7 +4,7 @@ use crate::process::control::OperationControl;
 use crate::process::environment;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::redaction::without_values;
-use crate::server::time_limit::TimeLimit;
+use crate::server::time_limit::{LONG_LIMIT, TimeLimit};
 use crate::settings::options::PostgresOptions;
 use pgherd_process::{PidFd, descendants};
 use pgherd_types::{Error, bail};
@@ -111,8 +111,8 @@ impl PostgresOptions {
         run_piped(tool, &mut command, limit.into())
     }
 
-    /// Runs a long command until it exits or the operation is cancelled. Its messages go to the
-    /// file `log`. `started` receives its pid; if `started` fails, the command is killed.
+    /// Runs a long command until it exits, stalls, or the operation is cancelled. Its messages go
+    /// to the file `log`. `started` receives its pid; if `started` fails, the command is killed.
     pub fn run_long(
         &self,
         tool: &str,
@@ -121,10 +121,10 @@ impl PostgresOptions {
         control: &OperationControl,
         started: impl FnOnce(u32) -> Outcome<()>,
     ) -> Outcome<ProgramOutput> {
-        self.run_within(TimeLimit::default(), tool, command, log, control, started)
+        self.run_within(LONG_LIMIT, tool, command, log, control, started)
     }
 
-    /// Like `run_long`, but kills the command when it exceeds `limit`.
+    /// Like `run_long`, with another limit.
     pub fn run_within(
         &self,
         limit: TimeLimit<'_>,

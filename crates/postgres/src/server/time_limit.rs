@@ -1,8 +1,15 @@
 //! When a command is killed: after a fixed time, or after a time without progress.
 
+use pgherd_postmaster::server_processes;
 use pgherd_process::{WorkTimer, descendants};
 use pgherd_types::{Result, bail};
+use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::{Duration, Instant};
+
+/// For a command that processes a whole database. It may be idle during a checkpoint, or wait for
+/// one long flush.
+pub const LONG_LIMIT: TimeLimit<'_> = TimeLimit::without_progress(Duration::from_secs(3600));
 
 /// The default is no limit.
 #[derive(Copy, Clone, Default)]
@@ -10,6 +17,7 @@ pub struct TimeLimit<'a> {
     total: Option<Duration>,
     without_progress: Option<Duration>,
     is_waiting: Option<&'a (dyn Fn() -> bool + Sync)>,
+    server: Option<&'a Path>,
 }
 
 /// A fixed time, for a command whose work does not grow with the database.
@@ -29,6 +37,7 @@ impl<'a> TimeLimit<'a> {
             total: None,
             without_progress: Some(limit),
             is_waiting: None,
+            server: None,
         }
     }
 
@@ -50,9 +59,25 @@ impl<'a> TimeLimit<'a> {
         }
     }
 
+    /// The work of the server in `data_dir` is progress too. That server must have no other
+    /// clients.
+    pub fn including_server(self, data_dir: &'a Path) -> Self {
+        Self {
+            server: Some(data_dir),
+            ..self
+        }
+    }
+
+    fn workers(&self, pid: i32) -> Vec<i32> {
+        let mut workers = BTreeSet::from([pid]);
+        workers.extend(descendants(pid));
+        workers.extend(self.server.into_iter().flat_map(server_processes));
+        workers.into_iter().collect()
+    }
+
     /// Returns a check for a command that has just started. Call it repeatedly; it fails once the
     /// command must be killed.
-    pub(crate) fn watch(self, pid: i32) -> impl FnMut() -> Result<()> + 'a {
+    pub fn watch(self, pid: i32) -> impl FnMut() -> Result<()> + 'a {
         let (started_at, mut timer) = (Instant::now(), WorkTimer::start());
         move || {
             if let Some(total) = self.total.filter(|total| started_at.elapsed() >= *total) {
@@ -61,7 +86,7 @@ impl<'a> TimeLimit<'a> {
             if self.is_waiting.is_some_and(|is_waiting| is_waiting()) {
                 timer = WorkTimer::start();
             } else if let Some(limit) = self.without_progress
-                && timer.is_stalled(limit, || [vec![pid], descendants(pid)].concat())
+                && timer.is_stalled(limit, || self.workers(pid))
             {
                 bail!("made no progress for {} s", limit.as_secs());
             }
