@@ -43,8 +43,7 @@ use std::process::Command;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// Fixed, because other agents wait this long for the [`PushLock`].
-const PUSH_TIMEOUT: Duration = Duration::from_secs(120);
+const PUSH_LIMIT: TimeLimit<'_> = TimeLimit::for_wal_segment(Duration::from_secs(120));
 /// For a command that fetches one file, or lists the repository.
 const SHORT_LIMIT: TimeLimit<'_> = TimeLimit::without_progress(Duration::from_secs(120));
 
@@ -266,12 +265,8 @@ impl<'a> Repository<'a> {
                 "--reset-pg1-path",
             ])
             .arg(file);
-        self.run_within(
-            PUSH_TIMEOUT.into(),
-            command,
-            &format!("archive {}", file.display()),
-        )
-        .map(drop)
+        self.run_within(PUSH_LIMIT, command, &format!("archive {}", file.display()))
+            .map(drop)
     }
 
     /// Copies a saved or an archived file. pgBackRest selects the archive by the control file in
