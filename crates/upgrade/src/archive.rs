@@ -16,6 +16,7 @@ use pgherd_postgres::process::control::OperationControl;
 use pgherd_postgres::process::error::{OperationError, Outcome};
 use pgherd_postgres::server::control_data::major_version;
 use pgherd_postgres::server::scripts::{ScriptEnd, run_script};
+use pgherd_postgres::server::time_limit::TimeLimit;
 use pgherd_postgres::server::{Postgres, files};
 use pgherd_state_file::names;
 use pgherd_types::{Converted, ShutdownCheckpoint, Stage, SystemId, Timeline, bail};
@@ -23,7 +24,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-const SCRIPT_TIMEOUT: Duration = Duration::from_secs(600);
+/// The script may move a whole archive, or take a backup.
+const SCRIPT_LIMIT: TimeLimit<'_> = TimeLimit::without_progress(Duration::from_secs(600));
 
 /// Contains the identity of the marker for which this member has prepared its archive.
 fn prepared_file(server: &Postgres) -> PathBuf {
@@ -182,7 +184,7 @@ fn run_after_upgrade(
     let role = if is_primary { "primary" } else { "replica" };
     command.extend([role.to_owned(), from.to_string(), to.to_string()]);
     let may_continue = || control.check_cancelled().is_ok();
-    match run_script(&options, &command, |_| {}, SCRIPT_TIMEOUT, may_continue) {
+    match run_script(&options, &command, |_| {}, SCRIPT_LIMIT, may_continue) {
         ScriptEnd::Exited(0) => Ok(()),
         end => bail!(
             "the after_upgrade script {} {end}; the WAL archive stays suspended, and the script is retried",

@@ -5,9 +5,10 @@
 use crate::process::control::OperationControl;
 use crate::process::environment::remove_agent_variables;
 use crate::process::error::{OperationError, Outcome};
+use crate::server::time_limit::TimeLimit;
 use crate::settings::options::PostgresOptions;
 use pgherd_process::{PidFd, descendants};
-use pgherd_types::err;
+use pgherd_types::{Error, err};
 use rustix::fs::{Access, access};
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::collections::BTreeMap;
@@ -16,7 +17,7 @@ use std::os::fd::AsFd;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How often pgherd checks whether a running script may continue.
 const SCRIPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -37,21 +38,21 @@ pub enum ScriptEnd {
     /// The script could not be started or monitored, for this reason.
     #[display("could not be run: {_0}")]
     NotStarted(String),
-    /// The script was killed after this timeout.
-    #[display("timed out after {} s and was killed", _0.as_secs())]
-    TimedOut(Duration),
+    /// The script was killed because it exceeded its time limit.
+    #[display("{_0} and was killed")]
+    TimedOut(Error),
     /// The script was killed because its result was no longer needed.
     #[display("was cancelled and killed")]
     GivenUp,
 }
 
-/// Runs a script until it exits, until `timeout`, or until `check_cancelled` returns false. Blocks
-/// the thread.
+/// Runs a script until it exits, exceeds `limit`, or `check_cancelled` returns false. Blocks the
+/// thread.
 pub fn run_script(
     options: &PostgresOptions,
     command: &[String],
     configure: impl FnOnce(&mut Command),
-    timeout: Duration,
+    limit: impl Into<TimeLimit<'static>>,
     check_cancelled: impl Fn() -> bool,
 ) -> ScriptEnd {
     let Some((program, arguments)) = command.split_first() else {
@@ -82,7 +83,7 @@ pub fn run_script(
             return not_started("could not monitor", &e);
         }
     };
-    if let Some(end) = wait(&exit, timeout, check_cancelled) {
+    if let Some(end) = wait(&exit, limit.into(), pid_of(&child), check_cancelled) {
         kill_with_descendants(&child, &exit);
         let _ = child.wait();
         return end;
@@ -121,19 +122,22 @@ fn spawn(script: &mut Command, set_capabilities: fn()) -> std::io::Result<Child>
 }
 
 /// Returns `None` if the script has exited, or else the reason to kill it.
-fn wait(exit: &PidFd, timeout: Duration, check_cancelled: impl Fn() -> bool) -> Option<ScriptEnd> {
-    let started_at = Instant::now();
-    loop {
-        if exit.wait(SCRIPT_POLL_INTERVAL.min(timeout.saturating_sub(started_at.elapsed()))) {
-            return None;
-        }
+fn wait(
+    exit: &PidFd,
+    limit: TimeLimit<'_>,
+    pid: i32,
+    check_cancelled: impl Fn() -> bool,
+) -> Option<ScriptEnd> {
+    let mut check_limit = limit.watch(pid);
+    while !exit.wait(SCRIPT_POLL_INTERVAL) {
         if !check_cancelled() {
             return Some(ScriptEnd::GivenUp);
         }
-        if started_at.elapsed() >= timeout {
-            return Some(ScriptEnd::TimedOut(timeout));
+        if let Err(exceeded) = check_limit() {
+            return Some(ScriptEnd::TimedOut(exceeded));
         }
     }
+    None
 }
 
 /// pgherd's standard error, where its log goes. A pipe would break for processes of the script that
@@ -234,6 +238,7 @@ pub(crate) fn before_stop(
 mod tests {
     use super::*;
     use std::path::Path;
+    use std::time::Instant;
 
     fn options() -> PostgresOptions {
         PostgresOptions::new("a".into(), "s", Path::new("/nowhere"))
@@ -273,6 +278,18 @@ mod tests {
     }
 
     #[test]
+    fn a_limit_without_progress_kills_only_a_script_that_stalls() {
+        let run = |text: &str| {
+            let limit = TimeLimit::without_progress(Duration::from_secs(2));
+            let command = ["sh", "-c", text].map(str::to_owned);
+            run_script(&options(), &command, |_| {}, limit, || true).to_string()
+        };
+        let writes = "for i in $(seq 30); do printf '%9000s' x; sleep 0.1; done >/dev/null";
+        assert_eq!(run(writes), "exited with exit code 0");
+        assert_eq!(run("sleep 600"), "made no progress for 2 s and was killed");
+    }
+
+    #[test]
     fn a_hung_or_cancelled_script_is_killed_with_its_descendants() {
         let temporary = tempfile::tempdir().unwrap();
         let file = temporary.path().join("file");
@@ -291,11 +308,11 @@ mod tests {
                 || check_cancelled || !file.exists(),
             );
             let expected = if check_cancelled {
-                ScriptEnd::TimedOut(Duration::from_secs(5))
+                "timed out after 5 s and was killed"
             } else {
-                ScriptEnd::GivenUp
+                "was cancelled and killed"
             };
-            assert_eq!(end, expected);
+            assert_eq!(end.to_string(), expected);
             let grandchild: i32 = std::fs::read_to_string(&file)
                 .unwrap()
                 .trim()
