@@ -51,7 +51,7 @@ use crate::state::step_progress::OwnWork;
 use crate::steps::reacquire;
 use crate::verdict::Verdict;
 use crate::{LeaderLock, Reason, View};
-use pgherd_types::{Instant, MemberProgress, Operation, OperationTask, Server};
+use pgherd_types::{Instant, MemberProgress, Operation, OperationTask, Server, UpgradeTask};
 use steps::Due;
 
 pub(crate) fn due(view: &View, now: Instant) -> Due {
@@ -115,11 +115,12 @@ pub(crate) fn own_work(view: &View) -> Option<OwnWork> {
         view.operation.as_ref().map(|running| &running.operation),
         Some(Operation::Upgrade(_) | Operation::PointInTime(_))
     );
+    let memory = &view.cluster_operation;
+    let runs_check = memory.restore_check == RestoreCheck::Running
+        || matches!(memory.task, Some(UpgradeTask::Check { .. }));
     let active_at = match postgres.server {
-        // Each command of the check has its own limit.
-        _ if view.cluster_operation.restore_check == RestoreCheck::Running => {
-            Some(postgres.observed_at)
-        }
+        // Each command of a check has its own limit.
+        _ if runs_check => Some(postgres.observed_at),
         // The work of client sessions does not advance the step.
         Server::Unresponsive(_) => None,
         _ => postgres.active_at,

@@ -1,6 +1,6 @@
 //! A step is bounded by its lack of progress.
 
-use super::tests::{linked, operation_write, reporting, restarting, shutdown, upgrading};
+use super::tests::{checked, linked, operation_write, reporting, restarting, shutdown, upgrading};
 use crate::testing::*;
 use crate::{Observation, View};
 use core::time::Duration;
@@ -57,6 +57,27 @@ fn the_leader_waits_for_a_link_that_advances() {
     let leader = || linked(upgrading(primary(), "a", UpgradePhase::Linking, |_| {}));
     assert!(!is_ended(leader(), HOUR_S));
     assert!(is_ended(leader(), HOUR_S - 60));
+}
+
+#[test]
+fn the_leader_waits_for_the_check_of_a_standby_while_it_runs() {
+    assert!(!is_ended(checked(|_| {}), HOUR_S));
+    assert!(is_ended(checked(|_| {}), HOUR_S - 600));
+
+    let advanced_s = |task| {
+        let standby = upgrading(replica(), "b", UpgradePhase::Checking, |_| {});
+        let standby = standby.with_view(|view| view.cluster_operation.task = task);
+        published(after(60, standby, |_, _| {})).advanced_s
+    };
+    let check = UpgradeTask::Check {
+        id: 1,
+        to: 18,
+        is_leader: false,
+        drop_slots: false,
+        source: None,
+    };
+    assert_eq!(advanced_s(Some(check)), Some(60));
+    assert_eq!(advanced_s(None), None);
 }
 
 fn replay(case: &mut Case, position: u64) {

@@ -396,7 +396,7 @@ fn a_standby_that_the_cluster_needs_is_not_kept() {
 }
 
 /// The leader `a` in the phase `checking`, after every member has passed its check.
-fn checked(change: impl FnOnce(&mut Upgrade)) -> Case {
+pub(super) fn checked(change: impl FnOnce(&mut Upgrade)) -> Case {
     let case = upgrading(primary(), "a", UpgradePhase::Checking, |it| {
         (it.shutdown, it.converted) = (None, None);
         change(it);

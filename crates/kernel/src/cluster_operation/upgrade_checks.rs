@@ -15,7 +15,7 @@ use pgherd_types::{
 
 /// A standby must replay this much within the pause.
 const LAG_BYTES_MAX: u64 = 64 << 20;
-/// A standby needs no rehearsal, so its check is short.
+/// How long the leader waits for the result of a standby while no member runs its check.
 const STANDBY_CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 /// The time for the standbys to become ready after the checks, in addition to `loop_wait`.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,7 +38,9 @@ pub(super) fn results(
             .map(|error| err!("{}", view.me.name, source = error)),
     );
     errors.extend(of_kept_standby(view, cluster, upgrade));
-    let is_overdue = now >= view.cluster_operation.since() + STANDBY_CHECK_TIMEOUT;
+    let is_overdue = view
+        .cluster_operation
+        .is_stalled(STANDBY_CHECK_TIMEOUT, now);
     for name in upgrade.standbys.iter().chain(&upgrade.kept) {
         let mut found: Vec<_> = of_standby(cluster, running, name).into_iter().collect();
         let is_running = cluster.doc_of(name).is_some_and(|it| it.is_running());
@@ -51,7 +53,11 @@ pub(super) fn results(
                 member_notes.push((name, &report.notes));
             }
             None if !is_running => {}
-            None if is_overdue => found.push(err!("its check has not finished in time")),
+            None if is_overdue => found.push(err!(
+                "its check has made no progress for {} s",
+                STANDBY_CHECK_TIMEOUT.as_secs(),
+                hint = "see its log"
+            )),
             None => return None,
         }
         errors.extend(found.iter().map(|error| err!("{name}", source = error)));
