@@ -16,6 +16,8 @@ use pgherd_types::{Result, ResultExt, bail};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The store holds only the cluster's keys, so its commands have fixed times. A timeout ends the
+/// command's wait, and the agents continue.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Subcommand)]

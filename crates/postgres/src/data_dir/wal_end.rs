@@ -14,7 +14,8 @@ use pgherd_types::{ControlData, DataDirectory, Lsn, Result, ResultExt, Timeline,
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// A search that takes longer is abandoned, and begun again.
+/// After this time a second search may begin, in case the first one is blocked on a disk. The first
+/// one is not abandoned: its thread stores the result whenever it finishes.
 pub const WAL_SEARCH_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The end of the WAL of a stopped primary, or the reason why it cannot be determined.

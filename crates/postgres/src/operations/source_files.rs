@@ -9,7 +9,8 @@ use crate::process::error::{OperationError, Outcome};
 use pgherd_types::bail;
 use std::time::{Duration, Instant};
 
-/// The query reads a byte of each file, and there may be many WAL files.
+/// The query reads a byte of each file, and there may be many WAL files. The time is fixed, because
+/// the check is optional: after it, the rewind proceeds without the result.
 const FILE_CHECK_TIMEOUT: Duration = Duration::from_secs(120);
 /// If reading the empty files takes this much longer than reading all others, one is a pipe.
 const PIPE_TIMEOUT: Duration = Duration::from_secs(10);
