@@ -65,6 +65,7 @@ mod service_unit;
 mod settings;
 mod shutdown;
 mod slots;
+mod slow_backup;
 mod slow_network;
 mod split_brain;
 mod stand_in;

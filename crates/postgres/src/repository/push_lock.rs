@@ -4,12 +4,13 @@
 //! salts for the encryption, so a mix of their output is unreadable. Object stores upload atomically.
 //!
 //! A push over a slow link takes long. Its agent therefore extends the lock file every second, and
-//! other agents wait as long as that file grows. The push itself has a time limit.
+//! other agents wait as long as that file grows.
 
 use super::Repository;
 use crate::process::control::OperationControl;
 use crate::process::error::Outcome;
 use crate::server::files;
+use crate::server::time_limit::WAL_SEGMENT_TIMEOUT;
 use pgherd_clock::boottime;
 use pgherd_types::ProgressTimer;
 use std::fs::{File, TryLockError};
@@ -66,7 +67,11 @@ fn await_turn(file: &File, limit: Duration, control: &OperationControl) -> Outco
 fn hold(file: File) -> Sender<()> {
     let (held, released) = channel();
     std::thread::spawn(move || {
-        while released.recv_timeout(HEARTBEAT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        // A push that is blocked on a hung disk cannot be killed.
+        let deadline = boottime() + WAL_SEGMENT_TIMEOUT;
+        while released.recv_timeout(HEARTBEAT_INTERVAL) == Err(RecvTimeoutError::Timeout)
+            && boottime() < deadline
+        {
             let _ = file.set_len(size(&file) + 1);
         }
     });

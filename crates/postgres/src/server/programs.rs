@@ -146,6 +146,7 @@ impl PostgresOptions {
         if recorded.is_err() {
             control.cancel();
         }
+        let limit = limit.with_stall_timeout(self.stall_timeout);
         let ended = wait_or_kill(tool, &mut child, limit, Some(control));
         recorded?;
         let stderr = fs::read(log)

@@ -7,9 +7,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// For a command that processes a whole database. It may be idle during a checkpoint, or wait for
-/// one long flush.
+/// For a command that processes a whole database. It may be idle during a checkpoint or one long
+/// flush, or while another host lists its files.
 pub const LONG_LIMIT: TimeLimit<'_> = TimeLimit::without_progress(Duration::from_secs(3600));
+
+/// Suffices to transfer the largest segment, 1 GB, at 5 Mbit/s.
+pub(crate) const WAL_SEGMENT_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// The default is no limit.
 #[derive(Copy, Clone, Default)]
@@ -42,11 +45,10 @@ impl<'a> TimeLimit<'a> {
     }
 
     /// For a user's command that transfers one WAL segment. Such a command may retry forever, which
-    /// looks like progress, so it also gets a total limit. That suffices for the largest segment,
-    /// 1 GB, at 5 Mbit/s.
+    /// looks like progress, so it also gets a total limit.
     pub const fn for_wal_segment(without_progress: Duration) -> Self {
         Self {
-            total: Some(Duration::from_secs(1800)),
+            total: Some(WAL_SEGMENT_TIMEOUT),
             ..Self::without_progress(without_progress)
         }
     }
@@ -64,6 +66,14 @@ impl<'a> TimeLimit<'a> {
     pub fn including_server(self, data_dir: &'a Path) -> Self {
         Self {
             server: Some(data_dir),
+            ..self
+        }
+    }
+
+    /// Replaces the limit on the time without progress, if there is one.
+    pub(crate) fn with_stall_timeout(self, timeout: Option<Duration>) -> Self {
+        Self {
+            without_progress: self.without_progress.map(|own| timeout.unwrap_or(own)),
             ..self
         }
     }

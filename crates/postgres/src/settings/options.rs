@@ -130,6 +130,8 @@ pub struct PostgresOptions {
     pub run_as: Option<(u32, u32)>,
     /// The binary that checks segments from the archive, if not the running one (tests).
     pub segment_check_binary: Option<PathBuf>,
+    /// Replaces the time for which a long command may make no progress (tests).
+    pub stall_timeout: Option<Duration>,
 }
 
 impl PostgresOptions {
@@ -190,6 +192,7 @@ impl PostgresOptions {
             scripts: LocalScripts::default(),
             run_as: None,
             segment_check_binary: None,
+            stall_timeout: None,
         }
     }
 

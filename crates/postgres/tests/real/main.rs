@@ -10,6 +10,7 @@ mod faults;
 mod files;
 mod libpq;
 mod life;
+mod long_commands;
 mod long_statements;
 mod methods;
 mod promotion;
