@@ -8,15 +8,15 @@ use crate::process::error::{Outcome, Tried};
 use crate::server::control_data::ControlFile;
 use crate::server::session::{STATEMENT_TIMEOUT, Session, identifier};
 use crate::server::state_dir::{private_temp_dir, write_private};
+use crate::server::time_limit::TimeLimit;
 use crate::server::{KILL_TIMEOUT, Postgres, files};
 use pgherd_postmaster::{Alive, Killer, PidFileStatus, alive, server_processes};
 use pgherd_process::WorkTimer;
 use pgherd_sql_client::connection::Address;
 use pgherd_sql_client::credentials::Credentials;
 use pgherd_state_file::names;
-use pgherd_types::{bail, log_error};
+use pgherd_types::{bail, err, log_error};
 use rustix::process::Signal;
-use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -67,18 +67,22 @@ impl<'a> PrivateServer<'a> {
         let hba: String = roles.iter().map(line).collect();
         let (private, spawned) = Self::spawn(server, dir, &hba, overrides)?;
         let accepts_connections = [PidFileStatus::Ready, PidFileStatus::Standby];
-        let timer = RefCell::new(WorkTimer::start());
+        let mut timer = WorkTimer::start();
         wait_for(server, dir, &spawned, &accepts_connections, None, || {
             control.check_cancelled()?;
-            private.require_progress("start", &mut timer.borrow_mut())
+            private.require_progress("start", &mut timer)
         })?;
         Ok(private)
     }
 
     /// Starts a server that accepts no connections, waits for the end of its recovery, and stops
-    /// it. Recovery has no time limit, because a user's `restore_command` may wait for a remote
-    /// service.
-    pub fn recover(server: &'a Postgres, dir: &Path, control: &OperationControl) -> Outcome<()> {
+    /// it.
+    pub fn recover(
+        server: &'a Postgres,
+        dir: &Path,
+        limit: TimeLimit<'_>,
+        control: &OperationControl,
+    ) -> Outcome<()> {
         // Without hot standby the parameters may be smaller than on the server of the backup, and
         // recovery cannot pause. A pause would last forever, because no session could resume
         // replay.
@@ -90,8 +94,10 @@ impl<'a> PrivateServer<'a> {
             ("recovery_target_action", "promote"),
         ];
         let (private, spawned) = Self::spawn(server, dir, "local all all reject\n", &overrides)?;
+        let mut check_limit = limit.watch(spawned.pid);
         wait_for(server, dir, &spawned, &[PidFileStatus::Ready], None, || {
-            control.check_cancelled()
+            control.check_cancelled()?;
+            check_limit().map_err(|exceeded| err!("PostgreSQL {exceeded}").into())
         })?;
         private.stop()
     }

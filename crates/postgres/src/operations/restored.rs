@@ -11,6 +11,7 @@ use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::control_data::has_signal_file;
 use crate::server::file_modes::write_server_file;
+use crate::server::time_limit::{LONG_LIMIT, TimeLimit};
 use crate::server::{Postgres, files};
 use crate::settings::bootstrap_method::BootstrapMethod;
 use crate::settings::server_config::ServerConfig;
@@ -65,8 +66,10 @@ pub fn replay(
         ..server.config()
     };
     config_files::write_at(server, dir, &config, Recovery::Primary)?;
-    unobserved(server, || PrivateServer::recover(server, dir, control))
-        .map_err(|e| e.with_context("the recovery has failed"))?;
+    unobserved(server, || {
+        PrivateServer::recover(server, dir, LONG_LIMIT, control)
+    })
+    .map_err(|e| e.with_context("the recovery has failed"))?;
     // The gaps in the archive are filled in order (`timeline_gaps.rs`).
     archive_history(server, dir)?;
     timeline_files::leave_out_of_archive(dir).tried(|| "mark the skipped timelines".to_owned())?;
@@ -122,7 +125,8 @@ fn recover_in_place(
         upgrade_marker::require_own_for_recovery(server, control)
             .map_err(|e| e.with_context("custom bootstrap failed before any WAL was replayed"))?;
     }
-    PrivateServer::recover(server, dir, control).map_err(|e| {
+    // The user's `restore_command` may wait for a remote service.
+    PrivateServer::recover(server, dir, TimeLimit::default(), control).map_err(|e| {
         e.with_context("custom bootstrap failed: the restored cluster did not recover")
     })?;
     config_files::clean_auto_conf(server, dir)?;

@@ -38,7 +38,7 @@ const LOG_READ_BYTES: u64 = 64 << 10;
 
 /// A server process, and the length of `postgres.log` before it wrote there.
 pub(crate) struct Spawned {
-    pid: i32,
+    pub pid: i32,
     exit: PidFd,
     log_from: u64,
 }
@@ -451,7 +451,7 @@ pub(crate) fn wait_for(
     spawned: &Spawned,
     wanted: &[PidFileStatus],
     timeout: Option<Duration>,
-    check_cancelled: impl Fn() -> Outcome<()>,
+    mut check_cancelled: impl FnMut() -> Outcome<()>,
 ) -> Outcome<()> {
     let started_at = Instant::now();
     loop {
