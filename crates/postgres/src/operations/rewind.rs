@@ -10,7 +10,7 @@ use crate::operations::pg_rewind::{PgRewind, Plan, segment_bytes};
 use crate::operations::{ready_wal, single_user, source_files, unarchived_wal};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::server::control_data::ControlFile;
+use crate::server::control_data::{ControlFile, major_version};
 use crate::server::{Postgres, archive_status};
 use pgherd_postmaster::server_processes;
 use pgherd_state_file::names;
@@ -143,7 +143,9 @@ fn rewind_intact(
             control,
         )?;
     }
-    if !single_user::was_shut_down_cleanly(control_state(server)?) {
+    let dir = &server.options.data_dir;
+    let data = control_file(server)?.control_data(dir, major_version(dir).unwrap_or_default())?;
+    if single_user::is_needed(&data) {
         single_user::recover(server, control)?;
     }
     for (_, target) in links(&server.real_data_dir())? {
@@ -175,7 +177,6 @@ fn rewind_intact(
     rewind_marker::note_files(server, source_state.timeline())?;
     program.run(control)?;
     // pg_rewind has copied the status of the segments that the source is archiving.
-    let dir = &server.options.data_dir;
     let copied = if is_saved {
         archive_status::ready(dir)
     } else {

@@ -1,6 +1,6 @@
-//! Runs crash recovery in single-user mode, because pg_rewind requires a clean shutdown. No client
-//! can connect to such a server. It archives nothing, and it removes no WAL, because pg_rewind
-//! needs that.
+//! Runs crash recovery in single-user mode, because pg_rewind requires a clean shutdown with a
+//! checkpoint on the last timeline. No client can connect to such a server. It archives nothing, and
+//! it removes no WAL, because pg_rewind needs that.
 
 use crate::config_files::config_paths::ConfigPaths;
 use crate::config_files::last_options::last_options;
@@ -12,8 +12,8 @@ use crate::server::control_data::{ControlFile, major_version};
 use crate::server::file_modes::write_server_file;
 use crate::server::{Postgres, files};
 use pgherd_state_file::names;
-use pgherd_types::bail;
 use pgherd_types::postgres::ControlState;
+use pgherd_types::{ControlData, bail};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -23,12 +23,21 @@ const SIGNALS: [&str; 2] = ["standby.signal", "recovery.signal"];
 const HAS_WAL_KEEP_SIZE: u32 = 13;
 /// From this version on, a `backup_label` indicates a base backup, never a crashed server.
 const BACKUP_LABEL_IS_A_COPY: u32 = 15;
+const KNOWS_STANDBY_TIMELINE: u32 = 16;
 
 pub(crate) fn was_shut_down_cleanly(state: ControlState) -> bool {
     matches!(
         state,
         ControlState::ShutDown | ControlState::ShutDownInRecovery
     )
+}
+
+/// Before version 16, pg_rewind takes the timeline of the last restartpoint for that of a standby, and
+/// fails if the standby has followed a promotion since.
+pub(crate) fn is_needed(data: &ControlData) -> bool {
+    let hides_timeline = data.major_version < KNOWS_STANDBY_TIMELINE
+        && data.checkpoint_timeline < data.wal_timeline();
+    !was_shut_down_cleanly(data.state) || hides_timeline
 }
 
 /// Runs crash recovery, so that the control file shows `shut down`.
@@ -85,8 +94,7 @@ fn run(server: &Postgres, version: u32, control: &OperationControl) -> Outcome<(
     ignore_stale_lock_file(&mut command, dir);
     let log: PathBuf = server.state.path().join(names::SINGLE_USER_LOG);
     log::info!(
-        "PostgreSQL was not shut down cleanly; running crash recovery in single-user mode, log in \
-         {}",
+        "running crash recovery in single-user mode before the rewind, log in {}",
         log.display()
     );
     let output = server

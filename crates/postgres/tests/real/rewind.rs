@@ -1,9 +1,9 @@
 //! A former primary that has diverged from the leader becomes its standby, or is left unchanged.
 
 use crate::scene::{End, Scene, upstream_at};
-use crate::servers::{PATIENCE, free};
+use crate::servers::{PATIENCE, free, primary, standby, streams};
 use pgherd_postgres::{
-    OperationControl, PostgresOptions, promote, rewind, start_replica, stop_fast,
+    OperationControl, PostgresOptions, follow, promote, rewind, start_replica, stop_fast,
 };
 use pgherd_postmaster::{Alive, alive, find_postmaster, server_processes};
 use pgherd_process::PidFd;
@@ -12,7 +12,7 @@ use pgherd_testkit::eventually::{eventually, eventually_blocking};
 use pgherd_testkit::postgres::{PASSWORD, TestDir, TestPostgres, options, run_as};
 use pgherd_testkit::process::await_stopped;
 use pgherd_types::postgres::ControlState;
-use pgherd_types::{Lsn, Progress, Server, Timeline};
+use pgherd_types::{Lsn, Progress, Server, Timeline, Upstream};
 use rustix::process::Signal;
 use std::fs;
 use std::io::Write;
@@ -184,6 +184,58 @@ async fn a_leader_without_a_checkpoint_since_its_promotion_is_waited_for() {
     .await;
     scene.rewind().unwrap();
     scene.is_a_standby_of_the_leader().await;
+}
+
+/// Two failovers within one long checkpoint.
+#[tokio::test]
+async fn a_standby_without_a_restartpoint_on_its_timeline_is_rewound() {
+    let dir = TestDir::new();
+    let first = primary(&dir, "a1").await;
+    first.sql("CREATE TABLE t (n int)").await.unwrap();
+    let second = standby(&dir, "b1", &first).await;
+    let third = standby(&dir, "c1", &first).await;
+    let diverged = standby(&dir, "d1", &first).await;
+    let await_rows = async |server: &TestPostgres, wanted: &[&str]| {
+        eventually(PATIENCE, "the rows arrive", async || {
+            let rows = server.sql("SELECT n FROM t ORDER BY n").await.ok()?;
+            (rows == wanted).then_some(())
+        })
+        .await;
+    };
+    let without_slot = |server: &TestPostgres| Upstream {
+        has_slot: false,
+        ..server.upstream()
+    };
+    for server in [&second, &third, &diverged] {
+        streams(server).await;
+    }
+    stop_fast(&first.server, &free()).await.unwrap();
+    let _held = Held::checkpointer(&second).await;
+    promote(&second.server, Timeline(2), Lsn(0), false, &free())
+        .await
+        .unwrap();
+    second.sql("INSERT INTO t VALUES (1)").await.unwrap();
+    for server in [&third, &diverged] {
+        follow(&server.server, Some(&without_slot(&second)), &free())
+            .await
+            .unwrap();
+        await_rows(server, &["1"]).await;
+    }
+    follow(&third.server, None, &free()).await.unwrap();
+    promote(&third.server, Timeline(3), Lsn(0), false, &free())
+        .await
+        .unwrap();
+    second.sql("INSERT INTO t VALUES (2)").await.unwrap();
+    await_rows(&diverged, &["1", "2"]).await;
+    third
+        .sql("INSERT INTO t VALUES (3); CHECKPOINT")
+        .await
+        .unwrap();
+
+    stop_fast(&diverged.server, &free()).await.unwrap();
+    rewind(&diverged.server, &without_slot(&third), &free()).unwrap();
+    start_replica(&diverged.server, Some(&without_slot(&third)), &free()).unwrap();
+    await_rows(&diverged, &["1", "3"]).await;
 }
 
 #[tokio::test]
