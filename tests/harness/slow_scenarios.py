@@ -37,7 +37,7 @@ PROMOTION_CHECKPOINT_S = 60
 
 # Rows of this size are neither compressed nor moved to a TOAST table.
 _BULK_ROW_BYTES = 1900
-_CREATE_BULK = "CREATE TABLE bulk (padding text) WITH (autovacuum_enabled = off)"
+CREATE_BULK = "CREATE TABLE bulk (padding text) WITH (autovacuum_enabled = off)"
 
 
 @dataclass(frozen=True)
@@ -150,7 +150,7 @@ def _leave_slow_volume(measurement: Measurement) -> None:
         switch_over(measurement)
 
 
-def _load(session: Session, size_bytes: int) -> None:
+def load_bulk(session: Session, size_bytes: int) -> None:
     statement = f"INSERT INTO bulk SELECT repeat('x', {_BULK_ROW_BYTES}) FROM generate_series(1, {size_bytes // _BULK_ROW_BYTES})"
     session.query(statement, timeout=STATEMENT_TIMEOUT_S)
 
@@ -162,13 +162,13 @@ class _ContinuousLoad(Client):
 
     def step(self, session: Session, target: Target) -> float:
         session.query("TRUNCATE bulk", timeout=STATEMENT_TIMEOUT_S)
-        _load(session, (8 if self.loads else 64) * MB)
+        load_bulk(session, (8 if self.loads else 64) * MB)
         self.loads += 1
         return 1
 
 
 @contextlib.contextmanager
-def _authentication_blocked(primary: Node) -> Iterator[None]:
+def authentication_blocked(primary: Node) -> Iterator[None]:
     """Every new connection waits for pg_authid behind VACUUM FULL, which waits for a lock that a dump holds."""
     conninfo = primary.conninfo(connect_timeout=10, tcp_user_timeout=0)
     with contextlib.closing(primary.connect(connect_timeout=10, tcp_user_timeout=0)) as vacuum, Session(conninfo) as dump:
@@ -181,13 +181,13 @@ def _authentication_blocked(primary: Node) -> Iterator[None]:
 
 def _wait_for_catalog_lock(measurement: Measurement) -> None:
     cluster, primary = measurement.cluster, measurement.primary
-    query(primary.conninfo(connect_timeout=10), _CREATE_BULK)
+    query(primary.conninfo(connect_timeout=10), CREATE_BULK)
     target = next(target for target in cluster.local_targets(tcp_user_timeout=0) if target.name == primary.name)
     with shaped_links(cluster):
         measurement.start()
         with _ContinuousLoad(target, pacing=Pacing(after_failure=1)) as load:
             wait_until("the bulk load runs", lambda: load.loads > 1)
-            with _authentication_blocked(primary):
+            with authentication_blocked(primary):
                 time.sleep(LOCK_WAIT_S)
 
 
@@ -199,14 +199,14 @@ class _RetriedLoad(Client):
     def step(self, session: Session, target: Target) -> float:
         if not self.has_committed and not session.query("SELECT pg_is_in_recovery()")[0][0]:
             self.has_begun = True
-            _load(session, 400 * MB)
+            load_bulk(session, 400 * MB)
             self.has_committed = True
         return 0.05
 
 
 def _retry_bulk_load(measurement: Measurement) -> None:
     cluster, primary = measurement.cluster, measurement.primary
-    query(primary.conninfo(connect_timeout=10), _CREATE_BULK)
+    query(primary.conninfo(connect_timeout=10), CREATE_BULK)
     survivors = cluster.others(primary)
     names = [node.name for node in survivors]
     loads = {node: _RetriedLoad(target) for node, target in zip(cluster.nodes, cluster.local_targets(tcp_user_timeout=0), strict=True) if node in survivors}
@@ -232,12 +232,12 @@ def _load_under_catalog_lock(measurement: Measurement) -> None:
     """The standbys need about 50 s to receive the load, and every commit waits behind it."""
     cluster, primary = measurement.cluster, measurement.primary
     with Session(primary.conninfo(connect_timeout=10, tcp_user_timeout=0)) as session, shaped_links(cluster):
-        session.query(_CREATE_BULK)
+        session.query(CREATE_BULK)
         # A session reads pg_authid for its first statements.
-        _load(session, MB)
+        load_bulk(session, MB)
         measurement.start()
-        with _authentication_blocked(primary), contextlib.suppress(psycopg.OperationalError):
-            _load(session, 300 * MB)
+        with authentication_blocked(primary), contextlib.suppress(psycopg.OperationalError):
+            load_bulk(session, 300 * MB)
 
 
 def _fail_over_without_standby(measurement: Measurement) -> None:

@@ -1,13 +1,21 @@
 """A primary or a standby that advances is not given up while its link is saturated."""
 
 from collections.abc import Callable
+from pathlib import Path
 
 from harness import slow_scenarios
+from harness.clients import Session
 from harness.disturbances import DEFAULT_TTL
-from harness.slow_cluster import Outcome
-from harness.slow_scenarios import Scenario
+from harness.impact import wait_ready
+from harness.products import Product
+from harness.slow import MB
+from harness.slow_cluster import Outcome, running_cluster
+from harness.slow_scenarios import CREATE_BULK, Scenario, authentication_blocked, load_bulk
+from harness.wait import wait_until
 
 Measure = Callable[[Scenario], Outcome]
+
+POSITION = "SELECT pg_current_wal_flush_lsn() - '0/0'"
 
 
 def test_primary_is_kept_while_new_connections_wait_for_a_lock(measure: Measure) -> None:
@@ -28,3 +36,17 @@ def test_primary_is_kept_while_logins_wait_and_commits_wait_for_a_bulk_load(meas
     assert outcome.lost_commits == 0
     assert outcome.primary == "kept"
     assert outcome.write_gap_s > DEFAULT_TTL, "the link did not delay the commits"
+
+
+def test_lag_is_published_while_logins_wait_for_a_lock(scratch_dir: Path, pgherd: Product) -> None:
+    with running_cluster(scratch_dir, pgherd, pgherd, ("--async",)) as cluster:
+        primary = wait_ready(cluster)
+        with Session(primary.conninfo(connect_timeout=10, tcp_user_timeout=0)) as session:
+            session.query(CREATE_BULK)
+            load_bulk(session, MB)
+            session.query(POSITION)
+            with authentication_blocked(primary):
+                wait_until("the agent is rejected", lambda: "rejects" in primary.log_file.read_text())
+                load_bulk(session, 20 * MB)
+                ((position,),) = session.query(POSITION)
+                wait_until("the position is published", lambda: cluster.json_key("status")["optime"] >= position, 30)

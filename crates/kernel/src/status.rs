@@ -46,6 +46,22 @@ pub(crate) fn of_running(view: &View, cluster: &Cluster, running: &RunningServer
     }
 }
 
+/// The status of a primary that rejects the agent's queries. Its slots are unknown, but its position
+/// must stay current, because `maximum_lag_on_failover` is measured against it.
+pub(crate) fn of_refusing(
+    view: &View,
+    cluster: &Cluster,
+    primary: &RunningServer,
+) -> Option<StatusKey> {
+    let published = &cluster.status;
+    let author = (view.me.name.clone(), primary.timeline?);
+    let optime = primary.position()?.max(published.optime);
+    (cluster.status_is_leaders && published.published_by == Some(author)).then(|| StatusKey {
+        optime,
+        ..published.clone()
+    })
+}
+
 /// The status of a stopped leader: the other members measure their lag against its last checkpoint.
 pub(crate) fn of_stopped(view: &View, published: &StatusKey, control: &ControlData) -> StatusKey {
     let timeline = Some(control.wal_timeline()).filter(|_| !control.standby_signal);

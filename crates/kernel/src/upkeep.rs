@@ -17,7 +17,7 @@ use alloc::boxed::Box;
 use core::time::Duration;
 use pgherd_types::{
     Cluster, DcsWrite, Initialize, Instant, Member, MemberDoc, Now, Operation, OperationEnd,
-    RunningServer, SlotTarget, SyncMode, Timeline, WallTime,
+    SlotTarget, StatusKey, SyncMode, Timeline, WallTime,
 };
 
 /// The timeout of a command to change slots.
@@ -435,10 +435,7 @@ impl<'v> UpkeepPlanner<'v> {
     /// The keys that only a primary with the lock writes.
     fn leaders_keys(&mut self) {
         let view = self.view;
-        let postgres = view.postgres.get();
-        let (Some(cluster), Some(serving)) =
-            (view.cluster.get(), postgres.and_then(|p| p.serving()))
-        else {
+        let (Some(cluster), Some(serving)) = (view.cluster.get(), view.serving()) else {
             return;
         };
         let serves_as_leader = !serving.in_recovery || view.settings.standby_cluster.is_some();
@@ -464,14 +461,16 @@ impl<'v> UpkeepPlanner<'v> {
         {
             return self.write(DcsWrite::ReserveTimeline { timeline, seen });
         }
-        // Slots are unknown while the server rejects the agent's connections, and stale until the
-        // first observation after a promotion. The published status is kept in both cases.
+        // Slots are stale until the first observation after a promotion.
         let was_promoted_just_now =
             matches!(&view.operation, Some(running) if validation::has_promoted(view, running));
-        if let Some(running) = postgres.and_then(|p| p.running())
-            && !was_promoted_just_now
-        {
-            self.status(cluster, running);
+        let wanted = match view.running() {
+            _ if was_promoted_just_now => None,
+            Some(running) => Some(slots::status(view, cluster, running, self.now)),
+            None => crate::status::of_refusing(view, cluster, serving),
+        };
+        if let Some(status) = wanted {
+            self.status(cluster, status);
         }
         // Until it is promoted, a standby cluster shares the history of its source.
         if let Some(rows) = history::owed(view, cluster, serving).filter(|_| !serving.in_recovery) {
@@ -526,8 +525,7 @@ impl<'v> UpkeepPlanner<'v> {
 
     /// Publishes the position, the slots and the retained slots in one write, if any of them has
     /// changed.
-    fn status(&mut self, cluster: &Cluster, running: &RunningServer) {
-        let status = slots::status(self.view, cluster, running, self.now);
+    fn status(&mut self, cluster: &Cluster, status: StatusKey) {
         let request = self.view.requests.writes.get("status");
         let due = request.map_or(self.now, |request| {
             request.at + self.view.settings.loop_wait
@@ -766,17 +764,32 @@ mod tests {
         ));
     }
 
+    fn written(case: Case) -> Option<StatusKey> {
+        let (_, decision) = case.decide();
+        let mut writes = decision.upkeep.writes.into_iter();
+        writes.find_map(|write| match write {
+            DcsWrite::Status(status) => Some(status),
+            _ => None,
+        })
+    }
+
+    #[test]
+    fn a_primary_that_rejects_the_agent_still_publishes_its_position() {
+        let published = written(primary()).unwrap();
+        let optime = pgherd_types::Lsn(900_000_000);
+        let case = primary()
+            .with_cluster(|c| (c.status, c.status_is_leaders) = (published.clone(), true))
+            .with_server(|server| server.flushed = optime);
+        let expected = StatusKey {
+            optime,
+            ..published
+        };
+        assert_eq!(written(case.refusing()), Some(expected));
+    }
+
     /// Other members ignore such a status, because the previous leader may have written it.
     #[test]
     fn a_status_that_predates_the_lock_is_rewritten() {
-        let written = |case: Case| {
-            let (_, decision) = case.decide();
-            let mut writes = decision.upkeep.writes.into_iter();
-            writes.find_map(|write| match write {
-                DcsWrite::Status(status) => Some(status),
-                _ => None,
-            })
-        };
         let ours = written(primary()).expect("the key lacks this node's own slot");
         let with_ours = |status_is_leaders| {
             primary().with_cluster(|c| {
