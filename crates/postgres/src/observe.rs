@@ -309,7 +309,7 @@ impl Observer {
         let monitor = async || match queries::monitoring_row(&session, version, &controlled).await {
             // The query fails if PostgreSQL is promoted in the middle of it. The second attempt
             // sees a primary.
-            Err(SqlError::Server { .. }) => {
+            Err(error @ SqlError::Server { .. }) if !error.has_code(&SqlState::QUERY_CANCELED) => {
                 queries::monitoring_row(&session, version, &controlled).await
             }
             other => other,
