@@ -287,6 +287,13 @@ fn the_first_node_is_created_from_the_remote_primary_or_the_archive() {
 }
 
 #[test]
+fn a_demoted_primary_stays_synchronous_until_its_shutdown() {
+    let synchronous = primary().with_sync_standbys(SyncMode::On, 0, &["b"]);
+    let (view, now) = standby(synchronous).build();
+    assert_eq!(crate::sync::duty::due(&view, now.mono), None);
+}
+
+#[test]
 fn a_switchover_needs_no_shutdown() {
     let with_request = |candidate: Option<&str>| {
         let (leader, candidate) = (Some("a".into()), candidate.map(Into::into));

@@ -29,7 +29,10 @@ pub const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The step that is due now; `None` means waiting for new observations.
 pub fn due(view: &View, now: Instant) -> Option<SyncStep> {
     let (cluster, running) = (view.cluster.get()?, view.controllable()?);
-    if !view.leads(now) || view.operation.is_some() {
+    // A demoted primary stays synchronous until its shutdown, which maintenance mode postpones.
+    let settings = &view.settings;
+    let is_demoted = !running.in_recovery && settings.standby_cluster.is_some() && !settings.pause;
+    if !view.leads(now) || view.operation.is_some() || is_demoted {
         return None;
     }
     let is_settled = view.sync.ordered.is_none() && !names_pending(view, now);
