@@ -7,8 +7,9 @@ from harness import slow_scenarios
 from harness.clients import Session
 from harness.disturbances import DEFAULT_TTL
 from harness.impact import wait_ready
+from harness.processes import frozen
 from harness.products import Product
-from harness.slow import MB
+from harness.slow import MB, wait_for_replay
 from harness.slow_cluster import Outcome, running_cluster
 from harness.slow_scenarios import CREATE_BULK, Scenario, authentication_blocked, load_bulk
 from harness.wait import wait_until
@@ -50,3 +51,17 @@ def test_lag_is_published_while_logins_wait_for_a_lock(scratch_dir: Path, pgherd
                 load_bulk(session, 20 * MB)
                 ((position,),) = session.query(POSITION)
                 wait_until("the position is published", lambda: cluster.json_key("status")["optime"] >= position, 30)
+
+
+def test_standby_that_reads_nothing_for_a_while_stays_connected(scratch_dir: Path, pgherd: Product) -> None:
+    with running_cluster(scratch_dir, pgherd, pgherd, ("--async",)) as cluster:
+        primary = wait_ready(cluster)
+        standby = cluster.others(primary)[0]
+        receiver = standby.scalar("SELECT pid FROM pg_stat_wal_receiver")
+        silence = f"SELECT extract(epoch FROM now() - reply_time) FROM pg_stat_replication WHERE application_name = '{standby.name}'"
+        with Session(primary.conninfo(connect_timeout=10)) as session, frozen(lambda: [receiver]):
+            session.query(CREATE_BULK)
+            load_bulk(session, 50 * MB)
+            wait_until("the connection has outlasted the TCP timeouts", lambda: (primary.scalar(silence) or 0) > 35, 50)
+        wait_for_replay(cluster, primary)
+        assert standby.scalar("SELECT pid FROM pg_stat_wal_receiver") == receiver

@@ -4,6 +4,7 @@ pub(crate) mod activity;
 pub(crate) mod catalog_lock;
 pub(crate) mod host_check;
 pub(crate) mod local_commits;
+pub(crate) mod lost_standbys;
 pub(crate) mod monitoring_row;
 pub(crate) mod receiver;
 pub(crate) mod recovery_parameters;
@@ -339,6 +340,7 @@ impl Observer {
             .managed_slots
             .missing_in(running.slots.iter().map(|slot| slot.name.as_str()));
         self.complete_sync(&mut running, &row, at_start);
+        lost_standbys::disconnect(server, &running.walsenders).await;
         running.sync.local_commits = local_commits::of_running(&session).await?;
         let settings = objects(row.get("settings"));
         running.pending_restart_reason = pending_restart::reasons(&settings, &controlled);

@@ -11,7 +11,7 @@ mod work;
 
 pub use mappings::runs_replaced_binary;
 pub use pid_fd::{PidFd, unwatchable_reason};
-pub use sockets::may_have_peer;
+pub use sockets::{may_have_peer, unacknowledged_for};
 pub use status::{
     Stat, age, arguments, descendants, parent, sleep_number, start_ticks, waits_for_events,
 };

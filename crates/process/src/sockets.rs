@@ -2,6 +2,7 @@
 
 use crate::proc_files;
 use std::fs;
+use std::time::Duration;
 
 /// `ESTABLISHED`, `SYN_SENT` and `LISTEN` in `/proc/net/tcp`.
 const OPEN_TCP_STATES: [&str; 3] = ["01", "02", "0A"];
@@ -9,21 +10,57 @@ const OPEN_TCP_STATES: [&str; 3] = ["01", "02", "0A"];
 /// Whether the process has an open TCP socket, or serves a Unix socket. Also true if its file
 /// descriptors cannot be read.
 pub fn may_have_peer(pid: i32) -> bool {
-    let Ok(descriptors) = fs::read_dir(format!("/proc/{pid}/fd")) else {
+    let Some(inodes) = socket_inodes(pid) else {
         return true;
     };
-    let inode = |entry: fs::DirEntry| {
-        let target = fs::read_link(entry.path()).ok()?;
-        let inode = target.to_str()?.strip_prefix("socket:[")?;
-        Some(inode.trim_end_matches(']').to_owned())
-    };
-    let inodes: Vec<_> = descriptors.flatten().filter_map(inode).collect();
     let has_open_socket = |table| {
         let text = proc_files::read_text(format!("/proc/{pid}/net/{table}")).unwrap_or_default();
         let mut open = text.lines().filter_map(|row| open_inode(table, row));
         open.any(|inode| inodes.iter().any(|own| own == inode))
     };
     !inodes.is_empty() && ["tcp", "tcp6", "unix"].into_iter().any(has_open_socket)
+}
+
+/// For about how long the peer of a TCP socket of this process has acknowledged no packet. Zero
+/// for a peer that responds but reads nothing.
+pub fn unacknowledged_for(pid: i32) -> Duration {
+    let inodes = socket_inodes(pid).unwrap_or_default();
+    let longest = |table| {
+        let text = proc_files::read_text(format!("/proc/{pid}/net/{table}"))?;
+        let is_own = |row: &&str| {
+            open_inode(table, row).is_some_and(|inode| inodes.iter().any(|own| own == inode))
+        };
+        text.lines()
+            .filter(is_own)
+            .filter_map(retransmitted_for)
+            .max()
+    };
+    ["tcp", "tcp6"]
+        .into_iter()
+        .filter_map(longest)
+        .max()
+        .unwrap_or_default()
+}
+
+/// Each attempt doubles the interval, so the current one equals the time since the first. Linux shows
+/// that interval for retransmissions. For probes, which it sends if the window is closed or there is
+/// no route, it shows the first interval and the number without a response.
+fn retransmitted_for(row: &str) -> Option<Duration> {
+    let column = |index| row.split_whitespace().nth(index);
+    let retransmissions = u32::from_str_radix(column(6)?, 16).ok()?;
+    let probes: u32 = column(8)?.parse().ok()?;
+    let interval = Duration::from_millis(column(12)?.parse::<u64>().ok()? * 10);
+    (retransmissions > 0 || probes > 1).then(|| interval * (1 << probes.min(16)))
+}
+
+fn socket_inodes(pid: i32) -> Option<Vec<String>> {
+    let inode = |entry: fs::DirEntry| {
+        let target = fs::read_link(entry.path()).ok()?;
+        let inode = target.to_str()?.strip_prefix("socket:[")?;
+        Some(inode.trim_end_matches(']').to_owned())
+    };
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
+    Some(descriptors.flatten().filter_map(inode).collect())
 }
 
 fn open_inode<'r>(table: &str, row: &'r str) -> Option<&'r str> {
@@ -54,6 +91,19 @@ mod tests {
         let found = may_have_peer(child.id().try_into().unwrap());
         child.wait().unwrap();
         found
+    }
+
+    #[test]
+    fn retransmissions_and_probes_without_a_response_show_a_lost_peer() {
+        let row = |retransmissions, probes, centiseconds| {
+            format!(
+                "1: 0100000A:1538 0200000A:C350 01 00001000:00000000 01:00000100 {retransmissions:08X} 100 {probes} 4711 2 0000000000000000 {centiseconds} 4 1 1 2"
+            )
+        };
+        let lost = Some(Duration::from_millis(12_800));
+        assert_eq!(retransmitted_for(&row(6, 0, 1280)), lost);
+        assert_eq!(retransmitted_for(&row(0, 6, 20)), lost);
+        assert_eq!(retransmitted_for(&row(0, 0, 20)), None);
     }
 
     #[test]

@@ -5,6 +5,9 @@
 //! the member's slot and name. They cannot be shortened as safely, because they also expire while a
 //! process is busy.
 //!
+//! The sender has no `tcp_user_timeout`, which also expires while a slow standby reads nothing. Its
+//! keepalives cover an idle connection, and its agent closes one with unacknowledged packets.
+//!
 //! A standby cluster sets only the standby's timeouts, because a proxy in front of its source may
 //! reject `options`. They also limit the attempt to connect to a failed host in a list.
 
@@ -15,11 +18,14 @@ use std::collections::BTreeMap;
 const RECEIVER_KEYWORDS: &str =
     " keepalives_idle=4 keepalives_interval=2 keepalives_count=3 tcp_user_timeout=10000";
 const SENDER_KEYWORDS: &str = " options='-c tcp_keepalives_idle=4 -c tcp_keepalives_interval=2 \
-    -c tcp_keepalives_count=3 -c tcp_user_timeout=10000'";
+    -c tcp_keepalives_count=3'";
+/// Those of release 1.1.
+const FORMER_SENDER_KEYWORDS: &str = " options='-c tcp_keepalives_idle=4 \
+    -c tcp_keepalives_interval=2 -c tcp_keepalives_count=3 -c tcp_user_timeout=10000'";
 /// Before this version, a change of `primary_conninfo` needs a restart.
 const SINCE: u32 = 13;
 /// The user has chosen a timeout, or the standby would reconnect only after its delayed replay.
-const DISABLED_BY: [&str; 3] = [
+pub(crate) const DISABLED_BY: [&str; 3] = [
     "wal_receiver_timeout",
     "wal_sender_timeout",
     "recovery_min_apply_delay",
@@ -35,22 +41,29 @@ pub(crate) fn add(
 ) {
     let is_set = |name: &&str| config.parameters.contains_key(*name) || section.contains_key(*name);
     let applies = major_version >= SINCE && !DISABLED_BY.iter().any(is_set);
-    let may_add = |keywords: &&str| {
-        config.is_strict || kept.is_none_or(|text| text.contains(&keywords.replace('\'', "''")))
-    };
+    let is_kept =
+        |keywords: &str| kept.is_some_and(|text| text.contains(&keywords.replace('\'', "''")));
+    let may_add = |keywords: &&str| config.is_strict || kept.is_none() || is_kept(keywords);
     if let Some(text) = section.get_mut("primary_conninfo")
         && applies
         && !text.is_empty()
     {
         let has_options = conninfo::parse(text).contains_key("options");
-        let sender = (config.standby_cluster.is_none() && !has_options).then_some(SENDER_KEYWORDS);
+        let sender = match is_kept(FORMER_SENDER_KEYWORDS) {
+            true => FORMER_SENDER_KEYWORDS,
+            false => SENDER_KEYWORDS,
+        };
+        let sender = (config.standby_cluster.is_none() && !has_options).then_some(sender);
         let wanted = [RECEIVER_KEYWORDS].into_iter().chain(sender);
         text.extend(wanted.filter(may_add));
     }
 }
 
 pub(crate) fn strip(conninfo: &str) -> String {
-    (conninfo.replace(RECEIVER_KEYWORDS, "")).replace(SENDER_KEYWORDS, "")
+    let all = [RECEIVER_KEYWORDS, SENDER_KEYWORDS, FORMER_SENDER_KEYWORDS];
+    all.iter().fold(conninfo.to_owned(), |text, keywords| {
+        text.replace(keywords, "")
+    })
 }
 
 #[cfg(test)]
@@ -93,5 +106,8 @@ mod tests {
         let before_promotion = conninfo(true, None);
         assert_eq!(conninfo(false, Some(&before_promotion)), before_promotion);
         assert_eq!(conninfo(true, Some("host=a")), "host=a");
+        let former = format!("host=a{RECEIVER_KEYWORDS}{FORMER_SENDER_KEYWORDS}");
+        assert_eq!(conninfo(false, Some(&former.replace('\'', "''"))), former);
+        assert_eq!(strip(&former), "host=a");
     }
 }

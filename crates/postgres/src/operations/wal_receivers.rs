@@ -7,13 +7,14 @@
 //! There is nothing to send while the shutdown checkpoint is written, so that time does not count.
 
 use crate::observe::catalog_lock::has_waiting_login;
+use crate::observe::lost_standbys;
 use crate::server::Postgres;
 use crate::sql::queries;
 use crate::sql::queries::WalConnection;
 use pgherd_clock::boottime;
 use pgherd_log_once::LogOnce;
 use pgherd_postmaster::{Postmaster, is_process, server_processes, title};
-use pgherd_process::PidFd;
+use pgherd_process::{PidFd, unacknowledged_for};
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Instant, ProgressTimer};
 use rustix::process::Signal;
@@ -154,7 +155,11 @@ async fn query_connections(server: &Postgres) -> Result<Vec<WalConnection>, SqlE
 impl Receiver {
     fn terminate_if_stalled(&mut self, now: Instant) {
         self.sent.observe(title(self.pid), now);
-        if !self.sent.is_stalled(self.timeout, now) {
+        let is_lost = || {
+            self.sent.is_stalled(OTHERS_TIMEOUT, now)
+                && unacknowledged_for(self.pid) >= lost_standbys::TIMEOUT
+        };
+        if !self.sent.is_stalled(self.timeout, now) && !is_lost() {
             return;
         }
         if self.stall.is_first() {
