@@ -19,7 +19,7 @@ use pgherd_messages::coordinator::{
 };
 use pgherd_messages::postgres_operator::{Busy, OperatorCommand, StartOperation};
 use pgherd_postgres::{
-    Observer, OperationControl, Postgres, WatchdogGate, checkpoint, complete_roles,
+    Observer, OperationControl, Postgres, WatchdogGate, complete_roles, prepare_shutdown,
 };
 use pgherd_postmaster::GuardedUntil;
 use pgherd_process::task;
@@ -340,10 +340,9 @@ impl Handler<OperatorCommand> for PostgresOperator {
             OperatorCommand::Checkpoint(written, responder) => {
                 let server = self.server.clone();
                 let report = move |bytes| _ = written.send(bytes);
-                mailbox::spawn_response(
-                    responder,
-                    async move { checkpoint(&server, report).await },
-                );
+                mailbox::spawn_response(responder, async move {
+                    prepare_shutdown(&server, report).await
+                });
             }
             OperatorCommand::RunTask(task, responder) => {
                 let work = perform::run_task(self.server.clone(), self.upgrade.clone(), task);

@@ -240,6 +240,16 @@ def _load_under_catalog_lock(measurement: Measurement) -> None:
             load_bulk(session, 300 * MB)
 
 
+def _stop_behind_load(measurement: Measurement) -> None:
+    """The standbys need about 25 s to receive the load."""
+    cluster, primary = measurement.cluster, measurement.primary
+    with Session(primary.conninfo(connect_timeout=10)) as session, shaped_links(cluster):
+        session.query(CREATE_BULK)
+        measurement.start()
+        load_bulk(session, 150 * MB)
+        _stop_agent(measurement)
+
+
 def _fail_over_without_standby(measurement: Measurement) -> None:
     """Like a standby that needs a rewind or has much to replay, the survivor does not connect."""
     cluster, primary = measurement.cluster, measurement.primary
@@ -266,3 +276,4 @@ CATALOG_LOCK = Scenario(
 BULK_LOAD = Scenario("bulk_load", f"a bulk load of 400 MB is retried right after a failover, at {LINK_MBIT} Mbit/s", _retry_bulk_load)
 LOCKED_BULK_LOAD = Scenario("locked_bulk_load", f"logins wait for a lock while commits wait behind a bulk load, at {LINK_MBIT} Mbit/s", _load_under_catalog_lock)
 LATE_SURVIVOR = Scenario("late_survivor", f"failover; the survivor does not connect, and the checkpoint takes {PROMOTION_CHECKPOINT_S} s", _fail_over_without_standby)
+STOP_BEHIND_LOAD = Scenario("stop_behind_load", f"asynchronous, {LINK_MBIT} Mbit/s: the agent stops after a bulk load", _stop_behind_load, ("--async",))

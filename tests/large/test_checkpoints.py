@@ -48,6 +48,12 @@ def test_agent_stop(measure: Measure) -> None:
     assert outcome.primary == "moved"
 
 
+def test_agent_stop_waits_for_lagging_standbys_while_it_serves(measure: Measure) -> None:
+    outcome = measure(slow_scenarios.STOP_BEHIND_LOAD)
+    assert_no_outage(outcome, checkpoint_s=20)
+    assert outcome.primary == "moved"
+
+
 def test_canceled_switchover(measure: Measure) -> None:
     outcome = measure(slow_scenarios.canceled_switchover(CHECKPOINT_S))
     assert_no_outage(outcome, CHECKPOINT_S)

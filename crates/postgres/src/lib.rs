@@ -49,7 +49,6 @@ pub use operations::adopt::announce as announce_adoption;
 pub use operations::analyze::analyze_after_promotion;
 pub use operations::basebackup::refusal as basebackup_refusal;
 pub use operations::bootstrap::bootstrap;
-pub use operations::checkpoint::checkpoint;
 pub use operations::clone::{clone_by_basebackup, clone_from, restore};
 pub use operations::copy_slots::{check_slot_copy, copy as copy_slots};
 pub use operations::follow::follow;
@@ -59,6 +58,7 @@ pub use operations::promote::{forget_promotion, pre_promote, promote, promotion_
 pub use operations::remote_site::check_remote_site;
 pub use operations::rewind::rewind;
 pub use operations::roles::{change_passwords, complete as complete_roles};
+pub use operations::shutdown_preparation::prepare_shutdown;
 pub use operations::start::{start_primary, start_replica};
 pub use operations::stop::{stop_fast, stop_immediately};
 pub use operations::timeline_gaps::GapArchiver;

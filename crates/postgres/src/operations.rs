@@ -24,6 +24,7 @@ pub mod restored;
 pub mod rewind;
 pub mod roles;
 pub mod shell;
+pub(crate) mod shutdown_preparation;
 mod shutdown_timer;
 pub(crate) mod single_user;
 pub(crate) mod source_files;

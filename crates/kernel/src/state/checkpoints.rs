@@ -4,6 +4,8 @@
 //! checkpoint, so it takes about as long as one more would. The checkpoint is therefore repeated
 //! until it is short, or no longer becomes shorter. Each repetition must save a quarter of the time,
 //! which limits the series to five times the duration of its first checkpoint, unless the load rises.
+//! The driver includes in each checkpoint the wait until a standby has received the WAL, because the
+//! shutdown must send that too.
 
 use core::time::Duration;
 use pgherd_types::{CheckpointProgress, Instant};

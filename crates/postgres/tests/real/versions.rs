@@ -3,7 +3,7 @@
 
 use crate::encryption::encrypted;
 use crate::servers::{PATIENCE, free, in_force, primary, primary_with, running, standby_with};
-use pgherd_postgres::{apply_dynamic, checkpoint, start_primary, stop_fast};
+use pgherd_postgres::{apply_dynamic, prepare_shutdown, start_primary, stop_fast};
 use pgherd_testkit::authority::Authority;
 use pgherd_testkit::eventually::eventually;
 use pgherd_testkit::postgres::{
@@ -189,7 +189,7 @@ async fn only_from_19_on_a_checkpoint_writes_unlogged_tables() {
     let it = primary(&dir, "a1").await;
     let create = "CREATE UNLOGGED TABLE cache AS SELECT text 'dirty buffer' AS content";
     it.sql(create).await.unwrap();
-    checkpoint(&it.server, drop).await.unwrap();
+    prepare_shutdown(&it.server, drop).await.unwrap();
     let on_disk =
         "SELECT position('dirty buffer' IN pg_read_binary_file(pg_relation_filepath('cache'))) > 0";
     let is_written = it.sql(on_disk).await.unwrap() == ["t"];

@@ -1,0 +1,51 @@
+//! One round of the work that a primary does before a planned shutdown, while it still serves
+//! clients. The shutdown must write the dirty buffers and send the remaining WAL, so both are done
+//! beforehand.
+
+use crate::operations::checkpoint::checkpoint;
+use crate::server::Postgres;
+use crate::server::session::STATEMENT_TIMEOUT;
+use crate::sql::queries;
+use pgherd_clock::boottime;
+use pgherd_sql_client::error::SqlError;
+use pgherd_types::{Lsn, ProgressTimer, Result};
+use std::time::Duration;
+
+/// The shutdown sends this much WAL in a moment.
+const BACKLOG_BYTES_MAX: u64 = 4 << 20;
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The end of the WAL, and the position of the most advanced standby. Other receivers replay nothing,
+/// or are connected to a database.
+const POSITIONS: &str = "SELECT pg_current_wal_flush_lsn(), max(write_lsn - '0/0') \
+    FROM pg_stat_replication JOIN pg_stat_activity USING (pid) \
+    WHERE replay_lsn IS NOT NULL AND datid IS NULL";
+
+/// `report` receives the number of bytes that the checkpoint has written so far.
+pub async fn prepare_shutdown(server: &Postgres, report: impl FnMut(u64)) -> Result<()> {
+    checkpoint(server, report).await?;
+    if let Err(cause) = await_standby(server).await {
+        log::info!("not waiting for a standby before the shutdown: {cause}");
+    }
+    Ok(())
+}
+
+/// Waits until a standby has received the WAL that exists now, as long as one advances.
+async fn await_standby(server: &Postgres) -> Result<(), SqlError> {
+    let session = queries::reuse_or_open(server).await?;
+    let (mut target, mut timer) = (None, ProgressTimer::start(None, boottime()));
+    loop {
+        let rows = session.rows(POSITIONS, STATEMENT_TIMEOUT).await?;
+        let column = |index| rows.first()?.get(index);
+        target = target.or(column(0).and_then(|text| text.parse::<Lsn>().ok()));
+        let received = column(1).and_then(|text| text.parse().ok()).map(Lsn);
+        timer.observe(received, boottime());
+        let backlog = target
+            .zip(received)
+            .map_or(0, |(end, received)| end.ahead_of(received));
+        if backlog <= BACKLOG_BYTES_MAX || timer.is_stalled(STALL_TIMEOUT, boottime()) {
+            return Ok(());
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
