@@ -5,12 +5,12 @@ use pgherd_agent::wire::postgres_options;
 use pgherd_api::assessment::conditions;
 use pgherd_api_client::printable;
 use pgherd_conditions::member_key::PGBOUNCER_FAILING;
-use pgherd_types::{Cluster, HostReport};
+use pgherd_types::{Cluster, HostReport, Member};
 use std::time::Duration;
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 const UNLOGGED_BUFFERS: &str = "before PostgreSQL 19, only the shutdown writes the dirty buffers of \
-    unlogged tables, so writes pause until it has done so; truncate large ones first";
+    unlogged tables, so writes pause until it has done so";
 
 pub async fn warn(session: &Session<'_>, scope: &str, cluster: &Cluster, action: &str) {
     let print = |text| {
@@ -55,6 +55,16 @@ pub async fn warn(session: &Session<'_>, scope: &str, cluster: &Cluster, action:
                 "{member} has not checked {count} databases yet; pgherd doctor there checks all"
             ));
         }
+    }
+}
+
+/// The warning before a restart of the primary, which keeps its unlogged tables.
+pub fn warn_of_restart(session: &Session<'_>, primary: &Member) {
+    let host = primary.doc.host.as_ref();
+    if host.is_some_and(|report| !report.unlogged_tables.is_empty()) {
+        session
+            .console
+            .print_error(format!("Warning: {UNLOGGED_BUFFERS}"));
     }
 }
 

@@ -89,6 +89,12 @@ pub async fn restart(session: &Session<'_>, arguments: &RestartArguments) -> Out
         members = vec![members[random_below(members.len())]];
     }
     let at = scheduled(session, arguments).await?;
+    if let Some(primary) = members
+        .iter()
+        .find(|member| cluster.is_led_by(&member.name))
+    {
+        super::leader_change::warn_of_restart(session, primary);
+    }
     confirm(session, "restart", &members, at.as_ref(), force).await?;
     let version = below_version(session, arguments).await?;
     if at.is_none() && arguments.pending {

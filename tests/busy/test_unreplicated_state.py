@@ -34,6 +34,8 @@ def test_a_rolling_restart_names_what_it_loses_and_restores_the_counters(cluster
     assert cluster.assert_recovers() is standby
     wait_until("the dead rows are counted", lambda: standby.scalar("SELECT pg_stat_get_dead_tuples('orders'::regclass)") == 900)
     cluster.wait_for_problem(standby, "slot_left_behind", primary)
+    wait_until("the tables are published", lambda: "carts" in cluster.key(f"members/{standby.name}"))
+    assert "writes pause" in cluster.local_cli(standby, "restart", cluster.scope, standby.name, "--force").stderr
 
 
 @variants("witness")
