@@ -274,6 +274,10 @@ CATALOG_LOCK = Scenario(
     _wait_for_catalog_lock, init_options=("--async",),
 )
 BULK_LOAD = Scenario("bulk_load", f"a bulk load of 400 MB is retried right after a failover, at {LINK_MBIT} Mbit/s", _retry_bulk_load)
-LOCKED_BULK_LOAD = Scenario("locked_bulk_load", f"logins wait for a lock while commits wait behind a bulk load, at {LINK_MBIT} Mbit/s", _load_under_catalog_lock)
-LATE_SURVIVOR = Scenario("late_survivor", f"failover; the survivor does not connect, and the checkpoint takes {PROMOTION_CHECKPOINT_S} s", _fail_over_without_standby)
+LOCKED_BULK_LOAD = Scenario(
+    "locked_bulk_load", f"logins wait for a lock while commits wait behind a bulk load, at {LINK_MBIT} Mbit/s", _load_under_catalog_lock,
+)
+LATE_SURVIVOR = Scenario(
+    "late_survivor", f"failover; the survivor does not connect, and the checkpoint takes {PROMOTION_CHECKPOINT_S} s", _fail_over_without_standby,
+)
 STOP_BEHIND_LOAD = Scenario("stop_behind_load", f"asynchronous, {LINK_MBIT} Mbit/s: the agent stops after a bulk load", _stop_behind_load, ("--async",))
