@@ -65,3 +65,19 @@ def test_standby_that_reads_nothing_for_a_while_stays_connected(scratch_dir: Pat
             wait_until("the connection has outlasted the TCP timeouts", lambda: (primary.scalar(silence) or 0) > 35, 50)
         wait_for_replay(cluster, primary)
         assert standby.scalar("SELECT pid FROM pg_stat_wal_receiver") == receiver
+
+
+def test_primary_serves_during_a_stop_while_its_standbys_flush_slowly(scratch_dir: Path, pgherd: Product) -> None:
+    with running_cluster(scratch_dir, pgherd, pgherd, ("--async",)) as cluster:
+        primary = wait_ready(cluster)
+        receivers = [standby.scalar("SELECT pid FROM pg_stat_wal_receiver") for standby in cluster.others(primary)]
+        silence = "SELECT extract(epoch FROM now() - max(reply_time)) FROM pg_stat_replication"
+        with Session(primary.conninfo(connect_timeout=10)) as session, frozen(lambda: receivers):
+            session.query(CREATE_BULK)
+            load_bulk(session, 50 * MB)
+            primary.agent.terminate()
+            wait_until("the standbys have confirmed nothing for long", lambda: session.query(silence)[0][0] > 35, 50)
+            session.query("CREATE TABLE last_commit ()")
+        assert primary.agent.wait(120) == 0
+        successor = wait_until("a new primary", lambda: next((node for node in cluster.others(primary) if node.rest.healthy("/primary")), None))
+        assert successor.scalar("SELECT to_regclass('last_commit') IS NOT NULL")

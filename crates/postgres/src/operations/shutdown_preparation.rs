@@ -13,11 +13,13 @@ use std::time::Duration;
 
 /// The shutdown sends this much WAL in a moment.
 const BACKLOG_BYTES_MAX: u64 = 4 << 20;
-const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The default of `wal_sender_timeout`. One flush of a slow standby can take most of this time, and
+/// an unreachable standby is disconnected earlier.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The end of the WAL, and the position of the most advanced standby. Other receivers replay nothing,
 /// or are connected to a database.
-const POSITIONS: &str = "SELECT pg_current_wal_flush_lsn(), max(write_lsn - '0/0') \
+const POSITIONS: &str = "SELECT pg_current_wal_flush_lsn(), max(flush_lsn - '0/0') \
     FROM pg_stat_replication JOIN pg_stat_activity USING (pid) \
     WHERE replay_lsn IS NOT NULL AND datid IS NULL";
 
@@ -30,7 +32,7 @@ pub async fn prepare_shutdown(server: &Postgres, report: impl FnMut(u64)) -> Res
     Ok(())
 }
 
-/// Waits until a standby has received the WAL that exists now, as long as one advances.
+/// Waits until a standby has flushed the WAL that exists now, as long as one advances.
 async fn await_standby(server: &Postgres) -> Result<(), SqlError> {
     let session = queries::reuse_or_open(server).await?;
     let (mut target, mut timer) = (None, ProgressTimer::start(None, boottime()));
