@@ -406,7 +406,7 @@ log:
 /// A command prints these lines if a shutdown or its checkpoint takes more than a second.
 fn is_shutdown_progress(line: &str) -> bool {
     line.contains(": PostgreSQL has been shutting down for ")
-        || line.contains(": the checkpoint before the shutdown has written ")
+        || line.contains(": writing buffers and sending WAL before the shutdown: ")
 }
 
 impl Drop for Cluster {

@@ -10,7 +10,7 @@ pub struct CheckpointProgress {
     pub is_shutdown: bool,
     /// Since the first checkpoint began, or else the shutdown.
     pub elapsed_s: u64,
-    /// By the checkpoints before the shutdown.
+    /// By the checkpoints before the shutdown, and by a standby that catches up after them.
     pub written_bytes: u64,
     /// The expected duration of the shutdown, if the checkpoints before it do not become shorter.
     pub expected_pause_s: Option<u64>,
@@ -23,14 +23,14 @@ impl fmt::Display for CheckpointProgress {
             true => write!(f, "PostgreSQL has been shutting down for {elapsed_s} s")?,
             false => write!(
                 f,
-                "the checkpoint before the shutdown has written {written} in {elapsed_s} s"
+                "writing buffers and sending WAL before the shutdown: {written} in {elapsed_s} s"
             )?,
         }
         match self.expected_pause_s {
             Some(pause_s) => write!(
                 f,
-                "; expect a write pause of about {pause_s} s, because clients dirty buffers as \
-                 fast as the disk writes them"
+                "; expect a write pause of about {pause_s} s, because clients write too fast for \
+                 the disk or the standbys"
             ),
             None => Ok(()),
         }

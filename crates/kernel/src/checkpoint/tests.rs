@@ -240,6 +240,6 @@ fn the_member_key_shows_the_progress() {
     });
     assert_eq!(
         published.unwrap().to_string(),
-        "the checkpoint before the shutdown has written 5.0 MB in 20 s"
+        "writing buffers and sending WAL before the shutdown: 5.0 MB in 20 s"
     );
 }

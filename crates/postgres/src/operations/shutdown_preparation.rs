@@ -23,31 +23,43 @@ const POSITIONS: &str = "SELECT pg_current_wal_flush_lsn(), max(flush_lsn - '0/0
     FROM pg_stat_replication JOIN pg_stat_activity USING (pid) \
     WHERE replay_lsn IS NOT NULL AND datid IS NULL";
 
-/// `report` receives the number of bytes that the checkpoint has written so far.
-pub async fn prepare_shutdown(server: &Postgres, report: impl FnMut(u64)) -> Result<()> {
-    checkpoint(server, report).await?;
-    if let Err(cause) = await_standby(server).await {
+/// `report` receives the number of bytes that the checkpoint has written and a standby has flushed
+/// so far.
+pub async fn prepare_shutdown(server: &Postgres, mut report: impl FnMut(u64)) -> Result<()> {
+    let mut written = 0;
+    let report_written = |bytes| {
+        written = bytes;
+        report(bytes);
+    };
+    checkpoint(server, report_written).await?;
+    if let Err(cause) = await_standby(server, |flushed| report(written + flushed)).await {
         log::info!("not waiting for a standby before the shutdown: {cause}");
     }
     Ok(())
 }
 
 /// Waits until a standby has flushed the WAL that exists now, as long as one advances.
-async fn await_standby(server: &Postgres) -> Result<(), SqlError> {
+async fn await_standby(server: &Postgres, mut report: impl FnMut(u64)) -> Result<(), SqlError> {
     let session = queries::reuse_or_open(server).await?;
-    let (mut target, mut timer) = (None, ProgressTimer::start(None, boottime()));
+    let (mut target, mut start) = (None, None);
+    let mut timer = ProgressTimer::start(None, boottime());
     loop {
         let rows = session.rows(POSITIONS, STATEMENT_TIMEOUT).await?;
         let column = |index| rows.first()?.get(index);
         target = target.or(column(0).and_then(|text| text.parse::<Lsn>().ok()));
-        let received = column(1).and_then(|text| text.parse().ok()).map(Lsn);
-        timer.observe(received, boottime());
-        let backlog = target
-            .zip(received)
-            .map_or(0, |(end, received)| end.ahead_of(received));
-        if backlog <= BACKLOG_BYTES_MAX || timer.is_stalled(STALL_TIMEOUT, boottime()) {
+        let flushed = column(1).and_then(|text| text.parse().ok()).map(Lsn);
+        start = start.or(flushed);
+        timer.observe(flushed, boottime());
+        if distance(flushed, target) <= BACKLOG_BYTES_MAX
+            || timer.is_stalled(STALL_TIMEOUT, boottime())
+        {
             return Ok(());
         }
+        report(distance(start, flushed));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+fn distance(from: Option<Lsn>, to: Option<Lsn>) -> u64 {
+    from.zip(to).map_or(0, |(from, to)| to.ahead_of(from))
 }
