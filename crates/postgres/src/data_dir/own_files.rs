@@ -30,6 +30,8 @@ use std::path::{Path, PathBuf};
 /// Larger files are moved out of the way of `pg_rewind` instead of being copied. Smaller ones may be
 /// needed for its connection.
 const COPIED_BYTES_MAX: u64 = 16 << 20;
+/// The state directory may also hold the managed store.
+const SPARE_BYTES: u64 = 256 << 20;
 /// The part of a file that is read to determine its type. A certificate may follow its description.
 const HEAD_BYTES: u64 = 16 << 10;
 
@@ -154,15 +156,37 @@ pub(crate) fn save(server: &Postgres) -> Outcome<()> {
     Ok(())
 }
 
-/// Like `save`, with the server logs, which an operator needs to find the target of a restore.
+/// Like `save`, with the server logs, which explain a crash and show the target of a restore.
 pub fn save_with_logs(server: &Postgres) -> Outcome<()> {
     save(server)?;
-    let (dir, config) = (server.real_data_dir(), server.config());
+    save_logs(server)
+}
+
+/// Begins with the newest log, and stops before the copies could fill the state directory's volume.
+fn save_logs(server: &Postgres) -> Outcome<()> {
+    let (dir, config, state) = (server.real_data_dir(), server.config(), server.state.path());
+    let mut logs = Vec::new();
     for (path, kind) in Tree::read(&dir, |it| Entry::of(it.as_os_str()) == Entry::Other)?.files {
         if kind.is_file() && is_server_log(&config.parameters, &path) {
-            let to = saved_dir(server).join(&path);
-            make_parents(&to, server.options.run_as)?;
-            move_file(server, &dir.join(&path), &to)?;
+            let metadata = files::metadata(&dir.join(&path))?;
+            logs.extend(metadata.map(|log| (log.mtime(), log.len(), path)));
+        }
+    }
+    logs.sort_unstable();
+    for (_, bytes, path) in logs.into_iter().rev() {
+        let (from, to) = (dir.join(&path), saved_dir(server).join(&path));
+        make_parents(&to, server.options.run_as)?;
+        if fs::rename(&from, &to).is_ok() {
+            flush_parent(&to)?;
+        } else if (server.options.free_bytes)(state).is_ok_and(|free| free < bytes + SPARE_BYTES) {
+            log::warn!(
+                "not keeping {} and the older server logs: {} has too little free space",
+                from.display(),
+                state.display()
+            );
+            break;
+        } else {
+            copy_file(server, &from, &to)?;
         }
     }
     Ok(())
@@ -250,7 +274,7 @@ fn saved_links(server: &Postgres) -> Outcome<Vec<PathBuf>> {
 pub(crate) fn save_for_rewind(server: &Postgres) -> Outcome<()> {
     keep_changed_credentials(server)?;
     restore_after_rewind(server)?;
-    save(server)?;
+    save_with_logs(server)?;
     let dir = server.real_data_dir();
     for link in saved_links(server)?.iter().map(|it| dir.join(it)) {
         let target = fs::canonicalize(&link).unwrap_or_default();

@@ -57,6 +57,26 @@ async fn a_former_primary_with_more_wal_becomes_a_standby_of_the_leader() {
 }
 
 #[tokio::test]
+async fn the_log_of_a_crashed_primary_survives_the_rewind() {
+    let scene = Scene::new(End::Killed, |options| {
+        let parameters = [("logging_collector", "on"), ("log_filename", "server.log")];
+        let owned = parameters.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        options.parameters.extend(owned);
+    })
+    .await;
+    // The leader has a file with the first name, and none with the second.
+    let logs = ["log/server.log", "log/postgresql-Mon.log"].map(|name| scene.data(name));
+    fs::write(&logs[0], "PANIC: the cause\n").unwrap();
+    fs::hard_link(&logs[0], &logs[1]).unwrap();
+    scene.rewind().unwrap();
+    scene.is_a_standby_of_the_leader().await;
+    for log in logs {
+        let text = fs::read_to_string(&log).unwrap();
+        assert!(text.starts_with("PANIC: the cause"), "{text}");
+    }
+}
+
+#[tokio::test]
 async fn a_rewound_server_does_not_wait_for_client_writes() {
     let scene = Scene::new(End::InOrder, |_| ()).await;
     let recorded = scene.dir.path().join("options");
