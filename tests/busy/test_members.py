@@ -112,6 +112,9 @@ def test_configuration_changes_take_effect_or_are_reported(cluster: BusyCluster)
     rest = cluster.rest_with_credentials(primary)
     assert "that pgherd needs" in cluster.cli("edit-config", "--force", "--deny", standby.address).stderr
     rest.request("PATCH", "/config", {"postgresql": {"pg_hba": ["local all all peer"]}}).expect(400)
+    rules = cluster.json_key("config")["postgresql"]["pg_hba"]
+    ldap = "hostssl all all all ldap ldapserver=127.0.0.1 ldapprefix=cn="
+    assert "that pgherd needs" in cluster.cli("edit-config", "--force", "-s", f"postgresql.pg_hba={json.dumps([ldap, *rules])}").stderr
 
     standby.query("ALTER SYSTEM SET work_mem = '7MB'")
     output = cluster.run("edit-config", "--force", "-p", "work_mem=9MB", "-p", "unix_socket_directories=/tmp", "-p", "app.token=hidden-value")

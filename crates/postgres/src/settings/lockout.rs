@@ -1,23 +1,41 @@
 //! Predicts whether the configured `pg_hba` admits the connections that the agents need. A rule that
 //! cannot be evaluated here, such as one with a host name or a group, is assumed to admit them.
+//! A method that relies on another system is not, because that system would not know the agent's roles.
 
 use super::options::PostgresOptions;
 use super::server_config::ServerConfig;
 use ipnet::IpNet;
 use pgherd_conditions::FindingSet;
 use pgherd_dynamic_config::{DynamicConfig, RoleClass};
+use pgherd_sql_client::credentials::Credentials;
 use pgherd_types::{Cluster, Error, MemberName, err};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::path::Path;
 
 const REPLICATION: &str = "replication";
+const CERTIFICATE: &str = "sslcert";
+/// These methods do not check the password that pgherd has assigned to the role.
+const EXTERNAL_METHODS: [&str; 8] = [
+    "bsd", "gss", "ident", "ldap", "oauth", "pam", "radius", "sspi",
+];
+
+/// What the rules do with a login, from worst to best.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Admission {
+    Rejected,
+    /// It needs another system, or a client certificate that is not configured.
+    Doubtful,
+    Admitted,
+}
 
 struct Login {
     /// `None` for the Unix socket.
     address: Option<IpAddr>,
     database: String,
     user: String,
+    /// True if that is unknown.
+    has_certificate: bool,
 }
 
 /// The connections that the dynamic configuration `after` would newly reject. `local` is the
@@ -50,12 +68,12 @@ pub fn lockouts(
             logins.extend(hosts.flat_map(|it| member_logins(&options, after, it.trim())));
         }
         for alternatives in logins {
-            let admits = |lines: &[String]| alternatives.iter().any(|it| it.is_admitted(lines));
-            if admits(&old) && !admits(&new) {
+            if best_admission(&alternatives, &new) < best_admission(&alternatives, &old) {
                 let Login {
                     address,
                     database,
                     user,
+                    ..
                 } = &alternatives[0];
                 let source = address.map_or("the Unix socket".to_owned(), |it| it.to_string());
                 errors.insert(format!("{user} to {database} from {source}"));
@@ -66,7 +84,7 @@ pub fn lockouts(
     Vec::from_iter((!list.is_empty()).then(|| {
         err!(
             "pg_hba.conf would reject connections that pgherd needs: {list}",
-            hint = "keep a rule that admits them"
+            hint = "admit these roles with scram-sha-256, before any rule with another method such as ldap"
         )
     }))
 }
@@ -76,7 +94,12 @@ pub fn admits_member(options: &PostgresOptions, dynamic: &str, host: &str) -> bo
     let lines = rules(options, dynamic, RoleClass::Primary);
     member_logins(options, dynamic, host)
         .iter()
-        .all(|alternatives| alternatives.iter().any(|it| it.is_admitted(&lines)))
+        .all(|alternatives| best_admission(alternatives, &lines) > Admission::Rejected)
+}
+
+fn best_admission(alternatives: &[Login], lines: &[String]) -> Admission {
+    let admissions = alternatives.iter().map(|login| login.admission(lines));
+    admissions.max().unwrap_or(Admission::Rejected)
 }
 
 /// A command on another machine knows only the names of the roles.
@@ -93,6 +116,8 @@ fn published_roles(cluster: &Cluster) -> Option<PostgresOptions> {
     ];
     for (role, name) in roles.into_iter().zip(list.split(", ")) {
         role.username = Some(name.to_owned());
+        // The role may have a certificate.
+        role.extra.insert(CERTIFICATE.to_owned(), String::new());
     }
     Some(options)
 }
@@ -115,13 +140,8 @@ fn own_logins(options: &PostgresOptions, is_known: bool) -> Vec<Vec<Login>> {
         true => vec![None],
         false => resolve(&options.local_tcp_host()),
     };
-    Vec::from_iter(is_known.then(|| {
-        logins(
-            &addresses,
-            &options.database,
-            &options.user_of(&options.superuser),
-        )
-    }))
+    let own = || logins(&addresses, &options.database, options, &options.superuser);
+    Vec::from_iter(is_known.then(own))
 }
 
 fn member_logins(options: &PostgresOptions, dynamic: &str, host: &str) -> Vec<Vec<Login>> {
@@ -129,27 +149,30 @@ fn member_logins(options: &PostgresOptions, dynamic: &str, host: &str) -> Vec<Ve
     let mut all = vec![logins(
         &addresses,
         REPLICATION,
-        &options.user_of(&options.replication),
+        options,
+        &options.replication,
     )];
     if DynamicConfig::first(dynamic).is_ok_and(|it| it.settings.rewind.use_pg_rewind == Some(true))
     {
         let role = options.rewind.as_ref().unwrap_or(&options.superuser);
-        all.push(logins(
-            &addresses,
-            &options.database,
-            &options.user_of(role),
-        ));
+        all.push(logins(&addresses, &options.database, options, role));
     }
     all
 }
 
-fn logins(addresses: &[Option<IpAddr>], database: &str, user: &str) -> Vec<Login> {
+fn logins(
+    addresses: &[Option<IpAddr>],
+    database: &str,
+    options: &PostgresOptions,
+    role: &Credentials,
+) -> Vec<Login> {
     addresses
         .iter()
         .map(|&address| Login {
             address,
             database: database.to_owned(),
-            user: user.to_owned(),
+            user: options.user_of(role),
+            has_certificate: role.extra.contains_key(CERTIFICATE),
         })
         .collect()
 }
@@ -168,28 +191,54 @@ fn resolve(host: &str) -> Vec<Option<IpAddr>> {
 }
 
 impl Login {
-    fn is_admitted(&self, lines: &[String]) -> bool {
+    fn admission(&self, lines: &[String]) -> Admission {
+        if lines.is_empty() {
+            return Admission::Admitted;
+        }
         let mut rules = lines.iter().flat_map(|it| it.lines());
         rules
-            .find_map(|it| self.verdict(it))
-            .unwrap_or(lines.is_empty())
+            .find_map(|rule| self.verdict(rule))
+            .unwrap_or(Admission::Rejected)
     }
 
     /// `None` if the next rule applies.
-    fn verdict(&self, line: &str) -> Option<bool> {
+    fn verdict(&self, line: &str) -> Option<Admission> {
         let line = line.split('#').next()?.replace('"', "").replace(", ", ",");
         let fields = Vec::from_iter(line.split_whitespace());
         let [kind, databases, users, rest @ ..] = &fields[..] else {
-            return (!fields.is_empty()).then_some(true);
+            return (!fields.is_empty()).then_some(Admission::Admitted);
+        };
+        let admission = self.admission_by(rest);
+        // A connection uses TLS if it can, and is not repeated without it after a failed login.
+        let kind = match (*kind, admission) {
+            ("hostssl", Admission::Doubtful) => "host",
+            (kind, _) => kind,
         };
         let matches = [
             self.matches_source(kind, rest),
             matches_name(databases, &self.database, self.database != REPLICATION),
             matches_name(users, &self.user, true),
         ];
-        match rest.contains(&"reject") {
-            true => (matches == [Some(true); 3]).then_some(false),
-            false => (!matches.contains(&Some(false))).then_some(true),
+        let applies = match admission {
+            Admission::Admitted => !matches.contains(&Some(false)),
+            Admission::Doubtful | Admission::Rejected => matches == [Some(true); 3],
+        };
+        applies.then_some(admission)
+    }
+
+    /// The effect of a rule with these fields after the user name, if it matches.
+    fn admission_by(&self, fields: &[&str]) -> Admission {
+        let needs_certificate =
+            |field: &str| field == "cert" || field.starts_with("clientcert=verify");
+        let is_doubtful = |field: &&str| {
+            EXTERNAL_METHODS.contains(field) || (needs_certificate(field) && !self.has_certificate)
+        };
+        if fields.contains(&"reject") {
+            Admission::Rejected
+        } else if fields.iter().any(is_doubtful) {
+            Admission::Doubtful
+        } else {
+            Admission::Admitted
         }
     }
 
@@ -226,9 +275,43 @@ fn matches_name(list: &str, name: &str, all_matches: bool) -> Option<bool> {
 mod tests {
     use super::*;
 
+    fn replication_login() -> Login {
+        Login {
+            address: Some([10, 0, 0, 1].into()),
+            database: REPLICATION.to_owned(),
+            user: "r".to_owned(),
+            has_certificate: false,
+        }
+    }
+
+    #[test]
+    fn a_method_that_the_agent_cannot_use_is_doubtful() {
+        for (first, expected) in [
+            (
+                "host replication all all ldap ldapserver=a ldapprefix=\"cn=\"",
+                Admission::Doubtful,
+            ),
+            (
+                "hostssl replication all 10.0.0.0/8 radius",
+                Admission::Doubtful,
+            ),
+            ("hostssl replication all all cert", Admission::Doubtful),
+            (
+                "hostssl replication all all md5 clientcert=verify-full",
+                Admission::Doubtful,
+            ),
+            ("host replication +staff all ldap", Admission::Admitted),
+            ("host replication all 10.1.0.0/16 ldap", Admission::Admitted),
+            ("local replication all pam", Admission::Admitted),
+        ] {
+            let rules = [first, "host replication r all md5"].map(str::to_owned);
+            assert_eq!(replication_login().admission(&rules), expected, "{first}");
+        }
+    }
+
     #[test]
     fn the_first_rule_that_matches_decides() {
-        let login = &logins(&resolve("10.0.0.1"), REPLICATION, "r")[0];
+        let login = replication_login();
         for (rules, is_admitted) in [
             ("host all all all md5", false),
             ("local replication all peer", false),
@@ -250,7 +333,7 @@ mod tests {
             ("include more.conf", true),
         ] {
             assert_eq!(
-                login.is_admitted(&[rules.to_owned()]),
+                login.admission(&[rules.to_owned()]) == Admission::Admitted,
                 is_admitted,
                 "{rules}"
             );
