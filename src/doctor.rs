@@ -22,6 +22,7 @@ mod machine;
 mod members;
 mod pgbouncer;
 mod postgresql;
+mod recovery;
 mod store;
 mod store_host;
 mod upgrade;
@@ -183,9 +184,17 @@ pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report)
     agent::check(&node, &api, cluster, report).await;
     if node.is_agent_user {
         report.add("host", machine::check(&node));
+        recovery::check_restore(&node, report);
         postgresql::check(&node, cluster, report).await;
     } else {
-        for check in ["host", "postgresql", "archiving", "slots"] {
+        for check in [
+            "host",
+            "restore",
+            "rewind",
+            "postgresql",
+            "archiving",
+            "slots",
+        ] {
             report.skip(check, "these checks must run as the agent's user");
         }
     }

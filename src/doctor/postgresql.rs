@@ -1,7 +1,7 @@
 //! Checks that the running server accepts connections from the agent and from replicas, and runs
 //! the WAL checks on this server and on the leader.
 
-use super::{Diagnosis, Node, Report, checklist, wal};
+use super::{Diagnosis, Node, Report, checklist, recovery, wal};
 use pgherd_conditions::Finding;
 use pgherd_messages::operation_progress::pauses_writes;
 use pgherd_node_config::DatabaseCredentials;
@@ -124,6 +124,9 @@ async fn check_own_server(node: &Node<'_>, cluster: Option<&Cluster>, report: &m
     if let Ok(connection) = agent_connection {
         wal::check(&connection, cluster, &node.settings.name, report).await;
         checklist::check_server(node, &connection, report).await;
+        if cluster.is_some_and(|cluster| cluster.members.len() > 1) {
+            recovery::check_rewind(node, report).await;
+        }
         let mut findings = match check_server(node.options.clone()).await {
             Ok(findings) => findings,
             Err(cause) => return report.skip("conditions", cause),

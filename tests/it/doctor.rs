@@ -10,6 +10,7 @@ use pgherd_testkit::postgres::{PASSWORD, run_as};
 use serde_json::{Value, json};
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
+use std::os::unix::net::UnixListener;
 use std::path::Path;
 
 /// Runs `doctor` with this configuration in a file of this mode. Returns the exit code and output.
@@ -280,6 +281,41 @@ fn problems_of_the_cluster_are_reported_on_a_replica() {
         &cluster.nodes[1 - leader],
         &["agent", "members", "failover"],
     );
+}
+
+#[test]
+fn obstacles_to_a_rewind_and_a_restore_are_reported_while_the_cluster_is_healthy() {
+    let mut cluster = Cluster::prepare(2, options());
+    cluster.nodes.iter_mut().for_each(Node::start);
+    let leader = cluster.await_complete();
+    let node = &cluster.nodes[leader];
+    enable_rewind(&cluster);
+    let (socket, secret) = (
+        node.data_dir().join("socket"),
+        node.data_dir().join("secret"),
+    );
+    UnixListener::bind(&socket).expect("create a socket");
+    assert!(await_problems(node, &["rewind"]).contains("/socket"));
+    fs::remove_file(socket).expect("remove the socket");
+    fs::write(&secret, "").expect("create a file");
+    set_mode(&secret, 0o200);
+    assert!(await_problems(node, &["rewind"]).contains("/secret"));
+    fs::remove_file(secret).expect("remove the file");
+    await_problems(node, &[]);
+
+    let settings = fs::read_to_string(node.config()).expect("read the configuration");
+    let role = "  authentication:\n    rewind: {username: rewinder, password: unused}\n";
+    let settings =
+        settings.replace("  authentication:\n", role) + "\nbackup: {repository: /nonexistent}\n";
+    node.sql("CREATE ROLE rewinder");
+    let (_, text) = doctor(node, &settings, 0o600);
+    assert!(text.contains("EXECUTE on pg_catalog.pg_ls_dir"), "{text}");
+    assert!(!text.contains("cannot keep its data"), "{text}");
+    let data_dir = node.data_dir();
+    set_mode(data_dir.parent().expect("a parent"), 0o500);
+    let (_, text) = doctor(node, &settings, 0o600);
+    set_mode(data_dir.parent().expect("a parent"), 0o700);
+    assert!(text.contains("cannot be renamed"), "{text}");
 }
 
 #[test]

@@ -16,7 +16,7 @@ use pgherd_postgres::server::control_data::is_empty;
 use pgherd_postgres::server::session::STATEMENT_TIMEOUT;
 use pgherd_postgres::server::{Postgres, files};
 use pgherd_postgres::settings::options::PostgresOptions;
-use pgherd_postgres::settings::paths::{is_fixed, mounts_within};
+use pgherd_postgres::settings::paths::{is_writable, mounts_within};
 use pgherd_postgres::slots::state_file;
 use pgherd_postgres::sql::queries;
 use pgherd_types::{
@@ -175,22 +175,38 @@ fn require_place(server: &Postgres, bytes: u64, is_beside: bool) -> Outcome<()> 
         let reusable = used_bytes(&dir) + parts.map(|it| used_bytes(&it.place)).sum::<u64>();
         return require_space(&server.options, existing, bytes.saturating_sub(reusable));
     }
-    let movable = match is_fixed(&dir) || !mounts_within(&dir).is_empty() {
-        true => Err(err!(
-            "{} cannot be renamed, or contains a mount point",
-            dir.display()
+    require_place_beside(&server.options, &dir, bytes)
+}
+
+/// Checks that the data directory can be kept while a backup of this size is restored. `dir` is its
+/// canonical path.
+pub fn require_place_beside(options: &PostgresOptions, dir: &Path, bytes: u64) -> Outcome<()> {
+    let (path, parent) = (dir.display(), dir.parent().unwrap_or(dir));
+    let obstacle = if !mounts_within(dir).is_empty() {
+        err!(
+            "{path} is or contains a mount point",
+            hint = "use a subdirectory of the volume as data_dir; in an emergency, copy the data \
+                    elsewhere, and then restore with --keep none"
         )
-        .into()),
-        false => require_space(&server.options, existing, bytes),
+    } else if !is_writable(parent) {
+        err!(
+            "{path} cannot be renamed, because {} is not writable",
+            parent.display(),
+            hint = "make PostgreSQL's user the owner of {}",
+            parent.display()
+        )
+    } else if let Err(cause) = require_space(options, dir, bytes) {
+        err!(
+            "{}",
+            Error::from(cause).cause(),
+            hint = "enlarge the volume; in an emergency, copy the data elsewhere, and then restore \
+                    with --keep none"
+        )
+    } else {
+        return Ok(());
     };
-    movable.map_err(|e| {
-        OperationError::Failed(Error::from(e).reword(|e| {
-            format!(
-                "{} cannot keep its data: {e}; --keep none overwrites it",
-                server.options.name
-            )
-        }))
-    })
+    let context = format!("{} cannot keep its data during a restore", options.name);
+    Err(obstacle.context(context).into())
 }
 
 fn count_discarded(

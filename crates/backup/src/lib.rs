@@ -19,7 +19,7 @@ mod take;
 
 pub use archiver::{ArchiverTrouble, archiver_trouble};
 pub use backlog::{archive as archive_backlog, protect as protect_backlog};
-pub use check::{check as check_restore, switch_wal};
+pub use check::{check as check_restore, require_place_beside, switch_wal};
 pub use copy::{CopyRequest, RecoveredCopy};
 pub use expire::{Expiry, expire as expire_backups};
 pub use in_place::run_step as run_restore_step;

@@ -57,6 +57,7 @@ pub use operations::pg_rewind::REWIND_FORBIDDEN;
 pub use operations::promote::{forget_promotion, pre_promote, promote, promotion_is_unfinished};
 pub use operations::remote_site::check_remote_site;
 pub use operations::rewind::rewind;
+pub use operations::rewind_check::rewind_obstacles;
 pub use operations::roles::{change_passwords, complete as complete_roles};
 pub use operations::shutdown_preparation::prepare_shutdown;
 pub use operations::start::{start_primary, start_replica};

@@ -22,6 +22,7 @@ pub(crate) mod ready_wal;
 pub(crate) mod remote_site;
 pub mod restored;
 pub mod rewind;
+pub(crate) mod rewind_check;
 pub mod roles;
 pub mod shell;
 pub(crate) mod shutdown_preparation;

@@ -219,11 +219,10 @@ fn is_other_version(dir: &Path, name: &Path) -> bool {
 }
 
 /// Fails if `pg_rewind` would delete the data of another cluster, which may be running.
-pub(crate) fn require_unshared_tablespaces(server: &Postgres) -> Outcome<()> {
-    let dir = server.real_data_dir();
-    for (_, target) in links(&dir)? {
+pub(crate) fn require_unshared_tablespaces(dir: &Path) -> Outcome<()> {
+    for (_, target) in links(dir)? {
         let mut entries = files::entries(&target)?.into_iter();
-        if let Some(other) = entries.find(|it| is_other_version(&dir, it.file_name().as_ref())) {
+        if let Some(other) = entries.find(|it| is_other_version(dir, it.file_name().as_ref())) {
             bail!(
                 "pg_rewind would delete {}, which belongs to another cluster",
                 other.path().display(),

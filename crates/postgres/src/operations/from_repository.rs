@@ -145,8 +145,15 @@ fn own_location(server: &Postgres, parts: &[External], tablespace: &Tablespace) 
 
 /// pgBackRest would back up the state directory, and remove it in a restore.
 pub fn require_separate_state(server: &Postgres) -> Outcome<()> {
-    let state = server.state.path().canonicalize().unwrap_or_default();
-    match state.starts_with(server.real_data_dir()) {
+    require_outside(server.state.path(), &server.real_data_dir())
+}
+
+/// Like [`require_separate_state`], outside the agent. `data_dir` must be canonical.
+pub fn require_outside(state_dir: &Path, data_dir: &Path) -> Outcome<()> {
+    match state_dir
+        .canonicalize()
+        .is_ok_and(|state| state.starts_with(data_dir))
+    {
         true => bail!(
             "a restore would remove the state directory, which is inside the data directory",
             hint = "set postgresql.state_dir"

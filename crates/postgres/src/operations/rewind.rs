@@ -170,7 +170,7 @@ fn rewind_intact(
     if let Some(checkpoint) = checkpoint {
         saved_wal::save(server, checkpoint, segment_bytes(server)?, control)?;
     }
-    own_files::require_unshared_tablespaces(server)?;
+    own_files::require_unshared_tablespaces(&server.real_data_dir())?;
 
     // The preceding steps took a while, and the leader may have changed.
     let source_state = source.prepare(system_id(server)?, control)?;
@@ -225,7 +225,7 @@ fn resume_damaged(
             "pg_rewind reports that no rewind is required for the partially rewound",
         )),
         Plan::Rewind { .. } => {
-            own_files::require_unshared_tablespaces(server)?;
+            own_files::require_unshared_tablespaces(&server.real_data_dir())?;
 
             program.run(control)
         }

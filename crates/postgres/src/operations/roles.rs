@@ -20,7 +20,7 @@ pub const QUIET: &str = "SET synchronous_commit = 'local';
     ('log_min_duration_sample', '-1'), ('log_transaction_sample_rate', '0'), ('log_min_error_statement', 'panic'),
     ('debug_print_parse', 'off'), ('debug_print_rewritten', 'off'), ('debug_print_plan', 'off')) v (name, value) ON s.name = v.name";
 /// The role for pg_rewind must be allowed to call these functions.
-const REWIND_FUNCTIONS: [&str; 4] = [
+pub(super) const REWIND_FUNCTIONS: [&str; 4] = [
     "pg_catalog.pg_ls_dir(text, boolean, boolean)",
     "pg_catalog.pg_stat_file(text, boolean)",
     "pg_catalog.pg_read_binary_file(text)",

@@ -156,9 +156,9 @@ fn a_rewind_loses_nothing_in_the_wal_directory_or_a_tablespace() {
     restore(&server).unwrap();
     assert_contents(&wal, &own);
     assert_contents(&space, &own);
-    require_unshared_tablespaces(&server).unwrap();
+    require_unshared_tablespaces(&server.real_data_dir()).unwrap();
     write(&space, &[("PG_14_1/5/16401", "rows")]);
-    require_unshared_tablespaces(&server).unwrap_err();
+    require_unshared_tablespaces(&server.real_data_dir()).unwrap_err();
 }
 
 #[test]
