@@ -186,6 +186,33 @@ fn the_token_carries_the_shared_options_but_a_smaller_member_gets_less_memory() 
 }
 
 #[test]
+fn a_restore_can_rename_the_data_directory_on_a_new_volume() {
+    if !rustix::process::geteuid().is_root() {
+        return eprintln!("skipped: mounting a volume needs root");
+    }
+    // Returns the owner of the volume, and the messages.
+    let on_volume = |preparation: &str| {
+        let directory = TestDir::new();
+        let script = format!(
+            "mkdir volume && mount -t tmpfs -o mode=755 test volume && {preparation} && \
+             \"$0\" init a.yml {CLUSTER} --name a --port {} --data-dir volume/postgresql >token && \
+             stat -c %U volume",
+            lasting_port()
+        );
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", &script, PROGRAM]);
+        let output = command.current_dir(directory.path()).output().unwrap();
+        [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap())
+    };
+    let [owner, messages] = on_volume("mkdir volume/lost+found");
+    assert_eq!(owner.trim(), "postgres", "{messages}");
+    assert!(!messages.contains("cannot rename"), "{messages}");
+    let [owner, messages] = on_volume("touch volume/other");
+    assert_eq!(owner.trim(), "root", "{messages}");
+    assert!(messages.contains("volume/postgresql/data"), "{messages}");
+}
+
+#[test]
 fn a_member_passes_its_current_configuration_to_a_later_machine() {
     let directory = TestDir::new();
     let file = |name: &str| directory.path().join(name);

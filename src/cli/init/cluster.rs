@@ -120,6 +120,7 @@ struct Generated {
     is_witness: bool,
     /// To be created for the service user.
     directories: Vec<PathBuf>,
+    data_dir: Option<PathBuf>,
     tuning: Option<Tuning>,
 }
 
@@ -130,6 +131,7 @@ impl Generated {
             text,
             is_witness: true,
             directories: vec![store_dir],
+            data_dir: None,
             tuning: None,
         })
     }
@@ -143,6 +145,14 @@ impl Generated {
         user.write(file, &self.text)?;
         if let Err(cause) = wire::check_etcd_binary(Path::new("etcd")) {
             eprintln!("warning: {cause}");
+        }
+        if let Some(dir) = self.data_dir.as_deref().filter(|dir| !user.can_rename(dir)) {
+            let (dir, file) = (dir.display(), file.display());
+            let warning = err!(
+                "PostgreSQL's user cannot rename {dir}, so a restore could not keep damaged data",
+                hint = "remove {file}, and repeat the command with --data-dir {dir}/data"
+            );
+            eprintln!("warning: {warning}");
         }
         if let Some(tuning) = &self.tuning {
             tuning.print();
@@ -319,6 +329,11 @@ fn new_cluster(
                 Some(_) => Vec::from_iter(plan.resources.store_dir.clone()),
                 None => plan.resources.directories(&user.home, None)?,
             },
+            data_dir: plan
+                .resources
+                .data_dir
+                .clone()
+                .filter(|_| adoption.is_none()),
             tuning: plan.is_tuned().then_some(tuning),
         }
     };
@@ -380,6 +395,7 @@ fn running_cluster(
             directories: invitation
                 .resources
                 .directories(&user.home, settings.postgresql.state_dir)?,
+            data_dir: invitation.resources.data_dir.clone(),
             tuning: invitation.is_tuned().then_some(tuning),
         }
     };

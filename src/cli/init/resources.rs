@@ -6,6 +6,7 @@ use clap::Args;
 use pgherd_node_config::NodeSettings;
 use pgherd_postgres::cached_dynamic;
 use pgherd_postgres::server::control_data::has_signal_file;
+use pgherd_postgres::settings::paths::is_mount_point;
 use pgherd_types::{Result, bail};
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -110,7 +111,11 @@ impl Resources {
                 hint = "choose a new directory with --data-dir"
             );
         }
-        let mut directories = Vec::from_iter(self.store_dir.clone());
+        // A restore renames the data directory, so a new volume must belong to the service user.
+        let is_new_volume = |dir: &&Path| is_mount_point(dir) && !has_files(dir);
+        let volume = data_dir.parent().filter(is_new_volume);
+        let mut directories = Vec::from_iter(volume.map(Path::to_owned));
+        directories.extend(self.store_dir.clone());
         // The agent could not create its state directory on a volume that belongs to root.
         let new_data_dir = self.data_dir.as_deref().filter(|it| !it.exists());
         let state_dir = state_dir.or_else(|| new_data_dir.map(pgherd_postgres::state_dir));

@@ -2,6 +2,7 @@
 
 use super::resources::has_files;
 use super::{SAMPLE, write_error};
+use pgherd_postgres::settings::paths::is_mount_point;
 use pgherd_types::{Result, ResultExt, bail, err};
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
@@ -67,6 +68,11 @@ impl ServiceUser {
                 hint = "choose a new subdirectory, and check the permissions of its parents"
             ),
         }
+    }
+
+    pub fn can_rename(&self, directory: &Path) -> bool {
+        let real = directory.canonicalize().unwrap_or_default();
+        !is_mount_point(&real) && real.parent().is_some_and(|parent| self.can_write(parent))
     }
 
     pub fn can_write(&self, directory: &Path) -> bool {

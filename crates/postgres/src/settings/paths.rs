@@ -61,7 +61,7 @@ pub fn uncreatable_reason(dir: &Path) -> Option<Error> {
     })
 }
 
-pub(crate) fn is_mount_point(path: &Path) -> bool {
+pub fn is_mount_point(path: &Path) -> bool {
     mounts_within(path).iter().any(|mount| mount == path)
 }
 
