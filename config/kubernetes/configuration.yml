@@ -43,4 +43,4 @@ data:
         max_timelines_history: 1000
         postgresql:
           use_pg_rewind: true
-          parameters: {"password_encryption":"scram-sha-256","restart_after_crash":"off"}
+          parameters: {"cron.use_background_workers":"on","password_encryption":"scram-sha-256","restart_after_crash":"off"}

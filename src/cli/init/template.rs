@@ -14,6 +14,12 @@ use std::path::Path;
 const MANAGED_TLS: &str =
     "  managed_tls: true              # HTTPS with the CA of `pgherd tls ca`\n";
 
+/// Enabled in a new cluster, unless the source of its backup has a value.
+const DEFAULT_PARAMETERS: [(&str, &str); 1] = [(
+    "cron.use_background_workers",
+    "if pg_cron is installed, its jobs need no password",
+)];
+
 /// A witness verifies the other machines, but does not get the key of their CA.
 pub fn witness(plan: &Plan, machine: &Machine, store_dir: &Path) -> String {
     let ca = plan
@@ -127,6 +133,14 @@ fn tls(plan: &Plan) -> Option<String> {
     ))
 }
 
+fn default_parameters(plan: &Plan) -> String {
+    DEFAULT_PARAMETERS
+        .iter()
+        .filter(|(name, _)| !plan.source_parameters.contains_key(*name))
+        .map(|(name, purpose)| format!("        {name}: 'on'   # {purpose}\n"))
+        .collect()
+}
+
 fn bootstrap(plan: &Plan, machine: &Machine, pg_hba: &str) -> String {
     let parameter =
         |(name, value): (&String, &String)| format!("        {}: {}\n", text(name), text(value));
@@ -144,7 +158,8 @@ bootstrap:
       parameters:
         password_encryption: scram-sha-256
         restart_after_crash: 'off'   # pgherd restarts it, after checking for blocked commits
-{parameters}{pg_hba}{source}",
+{defaults}{parameters}{pg_hba}{source}",
+        defaults = default_parameters(plan),
         parameters = plan
             .source_parameters
             .iter()
