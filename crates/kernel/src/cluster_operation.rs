@@ -22,6 +22,7 @@ mod member_change;
 mod member_request;
 mod member_steps;
 pub mod request;
+mod restart_order;
 pub(crate) mod restore_member;
 mod restore_phases;
 mod restore_request;
@@ -41,6 +42,8 @@ mod upgrade_tasks;
 mod member_tests;
 #[cfg(test)]
 mod progress_tests;
+#[cfg(test)]
+mod restart_order_tests;
 #[cfg(test)]
 mod restore_tests;
 #[cfg(test)]

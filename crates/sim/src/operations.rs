@@ -126,7 +126,18 @@ impl World {
         }
         if self.now >= published_at && self.request_operation(&request) {
             self.operation.postmasters = self.nodes.iter().map(|it| it.pg.pid).collect();
+            if (self.setup.operation.as_ref()).is_some_and(|it| it.replaces_packages) {
+                self.replace_packages();
+            }
         }
+    }
+
+    fn replace_packages(&mut self) {
+        for node in &mut self.nodes {
+            node.pg.outdated_postmaster = Some(node.pg.pid);
+        }
+        let standby = self.victim(Victim::Standby(self.setup.seed as usize));
+        self.nodes[standby].pg.receiver = None;
     }
 
     fn change_parameter(&mut self) {

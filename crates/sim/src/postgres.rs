@@ -245,6 +245,8 @@ pub struct Postgres {
     pub is_detailed: bool,
     /// The postmaster that must be restarted for a new `max_connections`, and that value.
     pub pending_restart: Option<(u64, u32)>,
+    /// The postmaster that cannot start a WAL receiver, because a package has replaced the library.
+    pub outdated_postmaster: Option<u64>,
 }
 
 impl Postgres {

@@ -500,6 +500,9 @@ impl World {
         if !recovers || !pg.in_recovery || pg.receiver.is_some() || self.nodes[n].me.tags.nostream {
             return;
         }
+        if pg.outdated_postmaster == Some(pg.pid) {
+            return;
+        }
         let Some((host, _)) = pg.upstream() else {
             return;
         };

@@ -88,6 +88,12 @@ mod explore_sample {
     }
 
     #[test]
+    fn a_rolling_restart_repairs_standbys_that_cannot_start_a_wal_receiver() {
+        let summary = explore(1..61, 3, Setup::with_replaced_packages);
+        assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    }
+
+    #[test]
     fn cluster_operations_survive_a_fault_at_every_step() {
         let summary = explore(1..401, 3, Setup::with_operation);
         assert!(summary.failures.is_empty(), "{:#?}", summary.failures);

@@ -10,7 +10,7 @@ use pgherd_types::*;
 const HOUR_S: u64 = 3600;
 
 /// Reads the keys and observes PostgreSQL every 10 s, after `change` has seen the elapsed seconds.
-fn after(seconds: u64, mut case: Case, change: impl Fn(&mut Case, u64)) -> (View, Now) {
+pub(super) fn after(seconds: u64, mut case: Case, change: impl Fn(&mut Case, u64)) -> (View, Now) {
     let (mut view, began) = (case.view.clone(), case.now.mono);
     for elapsed in (0..=seconds).step_by(10) {
         case.now.mono = began + Duration::from_secs(elapsed);

@@ -1,7 +1,9 @@
 //! Validates an operator's request against the cluster, and plans the operation.
 
 use super::upgrade_state::lineage;
-use super::{member_change, member_request, restore_request, rotation, steps, upgrade_keep};
+use super::{
+    member_change, member_request, restart_order, restore_request, rotation, steps, upgrade_keep,
+};
 use alloc::vec::Vec;
 use pgherd_types::{
     Cluster, ClusterOperation, Keep, Member, MemberAction, MemberChange, OperationRequest, Plan,
@@ -43,7 +45,8 @@ pub fn plan(
             let upgrade = Upgrade {
                 to: *to,
                 leader: leader.name.clone(),
-                standbys: standbys(cluster, leader)
+                standbys: cluster
+                    .other_members(&leader.name)
                     .map(|it| it.name.clone())
                     .collect(),
                 keeps_by_default: *keep == Keep::Default,
@@ -174,13 +177,6 @@ fn require_idle(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn standbys<'c>(
-    cluster: &'c Cluster,
-    leader: &'c Member,
-) -> impl DoubleEndedIterator<Item = &'c Member> {
-    cluster.other_members(&leader.name)
-}
-
 /// Standbys come first, and the leader switches over to one of them. A lowered limit reverses the
 /// order and rules out the switchover, because a standby keeps the old value as long as its primary
 /// has it.
@@ -222,8 +218,9 @@ fn rolling_restart(
         member: member.name.clone(),
         switches_over,
     };
-    let standby_steps = || standbys(cluster, leader).map(|it| step(it, true));
-    let has_successor = standbys(cluster, leader).any(|it| it.doc.tags.allows_promotion());
+    let standbys = restart_order::standbys(cluster, leader);
+    let standby_steps = || standbys.iter().map(|it| step(it, true));
+    let has_successor = standbys.iter().any(|it| it.doc.tags.allows_promotion());
     let mut steps: Vec<_> = standby_steps().filter(|_| raises || !lowers).collect();
     steps.push(step(leader, has_successor && !lowers));
     steps.extend(standby_steps().filter(|_| lowers));

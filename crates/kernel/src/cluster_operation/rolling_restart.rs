@@ -1,6 +1,6 @@
 //! Restarts one member after the other, and stops at the first failure.
 //!
-//! The list of members is fixed when the operation begins. A member acknowledges when a new
+//! The set of members is fixed when the operation begins. A member acknowledges when a new
 //! postmaster is streaming and has replayed the leader's position at the beginning of the step. On
 //! its own turn, the leader requests an ordinary switchover. It repeats a refused request for
 //! `loop_wait` plus 5 s, because the standby that was restarted last may not be a candidate yet.
@@ -9,17 +9,21 @@
 //! restarted both before and after the primary.
 
 use super::member_steps::request_switchover;
+use super::restart_order::{after_yielding, is_disconnected};
 use crate::state::cluster_operation::OwnRestart;
 use crate::{View, slots};
 use alloc::boxed::Box;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, ClusterOperation, DcsWrite, Instant, MemberProgress, Plan, RestartPhase, RestartStep,
-    RollingRestart, RunningServer, Server, Stage, SyncMode, err,
+    Cluster, ClusterOperation, DcsWrite, Instant, Member, MemberProgress, Plan, RestartPhase,
+    RestartStep, RollingRestart, RunningServer, Server, Stage, SyncMode, err,
 };
 
 /// How long a step may make no progress, in addition to the start timeout.
 const STEP_ALLOWANCE: Duration = Duration::from_secs(300);
+/// How long a standby waits for its replay to advance before it is restarted anyway. PostgreSQL
+/// reconnects to a restarted primary within 5 s.
+const CATCH_UP_STALL_MAX: Duration = Duration::from_secs(15);
 /// A slot copy may never become safe, which must not prevent the restart of the other members.
 const SLOT_WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -74,38 +78,52 @@ fn old_server(view: &View) -> Option<(&OwnRestart, &RunningServer)> {
 }
 
 /// Whether PostgreSQL must be restarted now. A standby first replays what the primary had written,
-/// which includes the limits that the primary has lowered.
+/// which includes the limits that the primary has lowered. It waits only while replay advances,
+/// because the restart may be what replication needs.
 pub(crate) fn is_due(view: &View, now: Instant) -> bool {
     let (Some((restart, step)), Some((own, running))) = (own_step(view), old_server(view)) else {
         return false;
     };
-    let has_other_leader = view
-        .leader_key()
-        .is_some_and(|key| key.name != view.me.name);
+    let leader = view.cluster.get().and_then(|it| it.leader_member());
+    let has_other_leader =
+        leader.is_some_and(|it| it.name != view.me.name && it.doc.is_operational());
+    let is_stalled = view
+        .cluster_operation
+        .is_stalled_here(CATCH_UP_STALL_MAX, now);
     let is_ready = match view.leads(now) {
         true => !step.switches_over,
         false => {
             has_other_leader
-                && has_caught_up(view, restart, running)
-                && !awaits_member(view, restart)
+                && (has_caught_up(view, restart, running) || is_stalled)
+                && !(running.streaming && awaits_member(view, restart))
         }
     };
     is_ready && !own.has_begun && view.dcs_lost_since.is_none() && !view.settings.pause
 }
 
-/// The operation began with every member running. If one has failed since, commits may have no
-/// other standby than this one.
+/// The operation began with every member running. If one has failed since, or does not stream,
+/// commits may have no other standby than this one.
 fn awaits_member(view: &View, restart: &RollingRestart) -> bool {
-    let is_down = |cluster: &Cluster, step: &RestartStep| {
+    let is_synchronous = view.settings.sync_mode() != SyncMode::Off;
+    let Some(cluster) = view.cluster.get().filter(|_| is_synchronous) else {
+        return false;
+    };
+    let is_down = |step: &RestartStep| {
         let member = cluster.members.get(&step.member);
         member.is_none_or(|it| !it.doc.is_operational() || cluster.is_deposed(it))
     };
+    let can_confirm = |member: &&Member| {
+        !cluster.is_led_by(&member.name)
+            && member.doc.tags.allows_sync()
+            && member.replicates_from().is_none()
+    };
+    let standbys = || cluster.other_members(&view.me.name).filter(can_confirm);
+    let streaming = standbys().filter(|it| it.doc.is_streaming()).count();
+    let is_needed = view.me.tags.allows_sync()
+        && streaming < view.settings.sync.node_count as usize
+        && standbys().any(|it| is_disconnected(cluster, it));
     let mut others = restart.steps.iter().filter(|it| it.member != view.me.name);
-    view.settings.sync_mode() != SyncMode::Off
-        && view
-            .cluster
-            .get()
-            .is_some_and(|cluster| others.any(|it| is_down(cluster, it)))
+    is_needed || others.any(is_down)
 }
 
 /// A standby that is never promoted may delay its replay on purpose.
@@ -202,8 +220,18 @@ pub(super) fn advance(
     } else if view.cluster_operation.is_stalled(limit, now) {
         err!(
             "it has not restarted and caught up, and has made no progress for {} s",
-            limit.as_secs()
+            limit.as_secs(),
+            hint = "check with pgherd status that every standby is streaming"
         )
+    } else if view.settings.sync_mode() != SyncMode::Off
+        && view.cluster_operation.is_stalled(CATCH_UP_STALL_MAX, now)
+        && let Some(steps) = after_yielding(cluster, restart)
+    {
+        return write(RollingRestart {
+            steps,
+            step: restart.step + 1,
+            ..restart.clone()
+        });
     } else {
         own_step(view)
             .filter(|(_, step)| step.switches_over)

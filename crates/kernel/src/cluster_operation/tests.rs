@@ -762,6 +762,10 @@ pub(super) fn restarting(case: Case, member: &str) -> Case {
         error: None,
     };
     case.with_cluster(|c| {
+        for member in c.members.values_mut() {
+            let is_standby = member.doc.role == Some(Role::Replica);
+            member.doc.replication_state = is_standby.then(|| "streaming".into());
+        }
         c.operation = Some(ClusterOperation {
             lineage: None,
             restored: None,

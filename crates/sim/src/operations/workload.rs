@@ -177,6 +177,8 @@ pub struct Workload {
     pub without_primary: bool,
     /// The restore is requested again before its ending.
     pub corrects: bool,
+    /// From the request on, only a restarted server can start a WAL receiver, and one standby needs to.
+    pub replaces_packages: bool,
 }
 
 impl Setup {
@@ -216,6 +218,23 @@ impl Setup {
         setup.heal_at = 120_000 + 4 * ttl_ms;
         setup.end_at = setup.heal_at + recovery_period(&setup.settings) + TIMEOUTS_MS;
         setup.operation = Some(workload);
+        setup
+    }
+
+    /// Draws a rolling restart after a package upgrade. It has no other faults, and must succeed.
+    pub fn with_replaced_packages(seed: u64) -> Self {
+        let mut setup = Self::with_operation(seed);
+        (setup.nodes, setup.random_failures) = (setup.nodes.max(2), false);
+        let (drawn, _) = rolling_restart(&mut Rng::new(seed ^ 0x5041_434B), setup.nodes);
+        setup.operation = Some(Workload {
+            request: OperationRequest::RollingRestart {
+                pending_only: false,
+            },
+            earliest_at: 21_000,
+            ending: None,
+            replaces_packages: true,
+            ..drawn
+        });
         setup
     }
 
@@ -262,6 +281,7 @@ impl Workload {
             triggers: Vec::new(),
             without_primary: false,
             corrects: false,
+            replaces_packages: false,
         }
     }
 }
