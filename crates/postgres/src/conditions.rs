@@ -122,8 +122,8 @@ conditions! {
         severity: Critical,
         remedy: "release what holds back vacuum, then run VACUUM in that database",
     }
-    /// A standby's host lacks a library, a locale or a dictionary that a database uses, or has
-    /// another collation version. The member is promoted only as a last resort.
+    /// A standby cannot load a library, a locale or a dictionary that PostgreSQL or a database uses,
+    /// or has another collation version. The member is promoted only as a last resort.
     HOST_UNFIT {
         id: "host_unfit",
         severity: Warning,

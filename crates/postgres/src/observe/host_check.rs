@@ -13,8 +13,10 @@ use crate::server::Postgres;
 use crate::server::session::{self, DATABASES, STATEMENT_TIMEOUT, Session};
 use crate::settings::options::PostgresOptions;
 use crate::settings::server_config::ServerConfig;
-use database::{Need, Scan};
+use database::{Defect, NEEDS, Need, OWN_LIBRARIES, Scan};
 use pgherd_conditions::Finding;
+use pgherd_postmaster::find_postmaster;
+use pgherd_process::runs_replaced_binary;
 use pgherd_process::task::spawn_blocking;
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Error, HostReport, err};
@@ -28,6 +30,8 @@ use std::time::{Duration, Instant, SystemTime};
 #[derive(Debug, Default)]
 pub struct HostCheck {
     databases: BTreeMap<String, Visit>,
+    /// The last complete result for PostgreSQL's own libraries, which all databases share.
+    own_libraries: Scan,
     profile: Profile,
     crashes: BTreeMap<Need, u32>,
     /// The number of reloads, and the modification times of the watched files.
@@ -125,6 +129,9 @@ impl HostCheck {
         let session = Session::open(options, &address, STATEMENT_TIMEOUT).await?;
         self.profile.update(&session, options).await?;
         let is_standby = session.column("SELECT pg_is_in_recovery()").await? == ["t"];
+        let server = (options, &address);
+        let own = database::scan(&options.database, OWN_LIBRARIES, server, &mut self.crashes).await;
+        let failure = own.map(|scan| self.own_libraries = scan).err();
         let databases = databases(&session, options).await?;
         let mut known = std::mem::take(&mut self.databases);
         for (name, directory, modified_at) in databases {
@@ -136,14 +143,13 @@ impl HostCheck {
         let end = Instant::now() + budget;
         for (group, deadline) in self.order().into_iter().zip([end - budget / 2, end]) {
             for name in group.into_iter().take_while(|_| Instant::now() < deadline) {
-                let mut result =
-                    database::scan(&name, (options, &address), &mut self.crashes).await;
+                let mut result = database::scan(&name, NEEDS, server, &mut self.crashes).await;
                 // An object that is dropped concurrently fails only once.
                 if result
                     .as_ref()
                     .is_ok_and(|it| it.needs.values().any(Option::is_some))
                 {
-                    result = database::scan(&name, (options, &address), &mut self.crashes).await;
+                    result = database::scan(&name, NEEDS, server, &mut self.crashes).await;
                 }
                 if result.is_err() {
                     // A shutdown or a restart interrupts the pass, and says nothing about this database.
@@ -152,7 +158,9 @@ impl HostCheck {
                 self.record(name, result).await;
             }
         }
-        let mut result = self.result(is_standby);
+        let mut result = self.result(is_standby, restart_hint(options).await.as_deref());
+        let failure = failure.map(|cause| err!("PostgreSQL's own libraries", source = cause));
+        result.failures.extend(failure);
         // A value that depends on the role is an intended difference.
         for by_role in config.overlays.values().flat_map(|it| &it.parameters) {
             result
@@ -193,7 +201,7 @@ impl HostCheck {
         }
     }
 
-    fn result(&self, is_standby: bool) -> HostResult {
+    fn result(&self, is_standby: bool, restart_hint: Option<&str>) -> HostResult {
         let kind = if is_standby {
             &HOST_UNFIT
         } else {
@@ -201,9 +209,17 @@ impl HostCheck {
         };
         let (mut findings, mut failures) = (Vec::new(), Vec::new());
         let (mut defects, mut unlogged_tables) = (BTreeSet::new(), Vec::new());
+        let error_of = |[kind, ..]: &Need, defect: &Defect| match restart_hint {
+            Some(hint) if kind == "library" => defect.error.clone().without_hint().with_hint(hint),
+            _ => defect.error.clone(),
+        };
+        for (need, defect) in self.own_libraries.defects() {
+            findings.push(Finding::new(kind, &defect.name, error_of(need, defect)));
+            defects.insert(defect.name.clone());
+        }
         for (database, Visit { scan, failure, .. }) in &self.databases {
-            for defect in scan.needs.values().flatten() {
-                let error = err!("database {database}", source = &defect.error);
+            for (need, defect) in scan.defects() {
+                let error = err!("database {database}", source = error_of(need, defect));
                 findings.push(Finding::new(
                     kind,
                     &format!("{database} {}", defect.name),
@@ -236,6 +252,18 @@ impl HostCheck {
             failures,
         }
     }
+}
+
+/// The remedy for an unusable library, if the server is older than the installed packages.
+async fn restart_hint(options: &PostgresOptions) -> Option<String> {
+    let data_dir = options.data_dir.clone();
+    let is_outdated = move || find_postmaster(&data_dir).filter(|it| runs_replaced_binary(it.pid));
+    spawn_blocking(is_outdated).await.ok()??;
+    Some(format!(
+        "a package upgrade has replaced the binaries of the running server; run pgherd restart {} \
+         --rolling",
+        shlex::try_quote(&options.scope).ok()?
+    ))
 }
 
 /// The databases, their directories, and when each was last modified.

@@ -11,7 +11,9 @@ use tokio_postgres::SimpleQueryRow;
 
 /// Together with the last statement's timeout, less than the 5 s that `DROP DATABASE` waits.
 const SESSION_TIMEOUT: Duration = Duration::from_millis(2500);
-const NEEDS: &str = concat!("SET lock_timeout = 100;", include_str!("needs.sql"));
+pub(super) const NEEDS: &str = concat!("SET lock_timeout = 100;", include_str!("needs.sql"));
+pub(super) const OWN_LIBRARIES: &str =
+    concat!("SET lock_timeout = 100;", include_str!("own_libraries.sql"));
 /// Includes the sequences that belong to no table.
 pub(super) const UNLOGGED_TABLES: &str = "SELECT format('%I.%s', current_database(), oid::regclass) \
     FROM pg_class WHERE relpersistence = 'u' AND (relkind = 'r' OR relkind = 'S' AND NOT EXISTS \
@@ -46,10 +48,20 @@ pub(super) struct Scan {
     pub unlogged_tables: Vec<String>,
 }
 
-/// An error means that the result is unknown. `crashes` counts how often the test of a library has
-/// closed the connection. After two it is not repeated, because a crash restarts the whole server.
+impl Scan {
+    pub fn defects(&self) -> impl Iterator<Item = (&Need, &Defect)> {
+        let needs = self.needs.iter();
+        needs.filter_map(|(need, defect)| Some((need, defect.as_ref()?)))
+    }
+}
+
+/// Tests each need that the query `needs` returns. An error means that the result is unknown.
+///
+/// `crashes` counts how often in a row the test of a library has closed the connection. After two
+/// it is not repeated, because a crash restarts the whole server.
 pub(super) async fn scan(
     database: &str,
+    needs: &str,
     (options, address): (&PostgresOptions, &Address),
     crashes: &mut BTreeMap<Need, u32>,
 ) -> Result<Scan, SqlError> {
@@ -65,7 +77,7 @@ pub(super) async fn scan(
     };
     let work = async {
         scan.unlogged_tables = session.column(UNLOGGED_TABLES).await?;
-        for row in session.rows(NEEDS, STATEMENT_TIMEOUT).await? {
+        for row in session.rows(needs, STATEMENT_TIMEOUT).await? {
             let need =
                 ["kind", "name", "version"].map(|it| row.get(it).unwrap_or_default().to_owned());
             if crashes.get(&need) >= Some(&2) {
@@ -90,6 +102,7 @@ pub(super) async fn scan(
                     return Err(cause);
                 }
             };
+            crashes.remove(&need);
             scan.needs.insert(need, defect);
         }
         Ok(scan)
