@@ -1,6 +1,9 @@
-//! Compares this member's parameters and certificate with those of the leader.
+//! Compares this member's parameters and certificate with those of the leader, and its values from
+//! `ALTER SYSTEM` with those of all members.
 
 use crate::conditions::host::SERVER_DIFFERS;
+use pgherd_postgres::conditions::ALTER_SYSTEM_DIFFERS;
+use pgherd_postgres::differing_entries;
 use pgherd_types::{Cluster, Error, HostReport, MemberName, err};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -8,6 +11,8 @@ use std::net::IpAddr;
 /// Updates the conditions after a read of the cluster.
 pub fn check(me: &MemberName, cluster: &Cluster) {
     SERVER_DIFFERS.set_all(differences(me, cluster).unwrap_or_default());
+    let entries = differing_entries(me, cluster).into_iter();
+    ALTER_SYSTEM_DIFFERS.set_all(entries.map(|it| (it.subject, it.error)));
 }
 
 fn differences<'c>(me: &MemberName, cluster: &'c Cluster) -> Option<BTreeMap<&'c String, Error>> {

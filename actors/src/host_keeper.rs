@@ -5,7 +5,7 @@ use crate::mailbox;
 use actix::Recipient;
 use pgherd_clock::boottime;
 use pgherd_messages::coordinator::HostChecked;
-use pgherd_postgres::conditions::{HOST_UNFIT, PRIMARY_HOST_UNFIT};
+use pgherd_postgres::conditions::{ALTER_SYSTEM_IGNORED, HOST_UNFIT, PRIMARY_HOST_UNFIT};
 use pgherd_postgres::{HostCheck, Postgres};
 use pgherd_types::{HostReport, Revision};
 use std::sync::Arc;
@@ -93,12 +93,12 @@ async fn pass(
     for failure in &result.failures {
         log::debug!("could not check the host for {failure}");
     }
-    for kind in [&HOST_UNFIT, &PRIMARY_HOST_UNFIT] {
+    for kind in [&HOST_UNFIT, &PRIMARY_HOST_UNFIT, &ALTER_SYSTEM_IGNORED] {
         let found = result.findings.iter().filter(|it| it.kind == kind);
         kind.set_all(found.map(|it| (&it.subject, &it.error)));
     }
-    let is_settled =
-        result.findings.is_empty() && result.report.unchecked_databases <= result.failures.len();
+    let is_settled = result.report.defects.is_empty()
+        && result.report.unchecked_databases <= result.failures.len();
     *report = HostReport {
         checked_for: request,
         ..result.report

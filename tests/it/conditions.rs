@@ -1,5 +1,6 @@
 //! Lasting failures reach the status of the whole cluster, and disappear after their repair.
 
+mod alter_system;
 mod dcs;
 mod host;
 mod server;

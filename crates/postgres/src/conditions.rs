@@ -37,6 +37,20 @@ conditions! {
         severity: Advice,
         remedy: "unless that is intended, remove the key from the member's file or run ALTER SYSTEM RESET there, and run pgherd reload",
     }
+    /// A parameter that was set with `ALTER SYSTEM` has another value, or none, in the
+    /// `postgresql.auto.conf` of another member.
+    ALTER_SYSTEM_DIFFERS {
+        id: "alter_system_differs",
+        severity: Advice,
+        remedy: "set the parameter with pgherd edit-config, and run ALTER SYSTEM RESET",
+        delay_s: 5,
+    }
+    /// A parameter that was set with `ALTER SYSTEM` has no effect, because pgherd manages it.
+    ALTER_SYSTEM_IGNORED {
+        id: "alter_system_ignored",
+        severity: Advice,
+        remedy: "set the parameter with pgherd edit-config, and run ALTER SYSTEM RESET",
+    }
     /// PostgreSQL rejects the configured `pg_hba` or `pg_ident`, and still uses the previous rules.
     ACCESS_RULES_REJECTED {
         id: "postgres_access_rules_rejected",

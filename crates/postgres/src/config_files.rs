@@ -6,6 +6,7 @@
 
 pub(crate) mod access_files;
 pub mod auto_conf;
+pub(crate) mod auto_conf_advice;
 pub mod cache_file;
 pub(crate) mod certificate;
 pub(crate) mod check_link;

@@ -28,6 +28,7 @@ pub mod settings;
 pub mod slots;
 pub mod sql;
 
+pub use config_files::auto_conf_advice::differing_entries;
 pub use config_files::cache_file::{cached_config, cached_dynamic};
 pub use config_files::debian::{competing_debian_cluster, misregistration};
 pub use config_files::overrides::{dynamic_value, overrides};

@@ -12,6 +12,9 @@ pub struct HostReport {
     pub defects: BTreeSet<String>,
     /// The parameters that affect applications and do not have their default value.
     pub parameters: BTreeMap<String, String>,
+    /// The entries of `postgresql.auto.conf` that change this member's configuration. `None` if
+    /// they are unknown.
+    pub altered: Option<BTreeMap<String, AlteredValue>>,
     /// The names in PostgreSQL's certificate. `true` marks one that is not specific to this host.
     pub certificate_names: BTreeMap<String, bool>,
     /// Some of a primary's unlogged tables and sequences.
@@ -22,6 +25,17 @@ pub struct HostReport {
     pub is_incomplete: bool,
     /// The revision of the last switchover request that preceded the check.
     pub checked_for: Option<Revision>,
+}
+
+/// A value that was set with `ALTER SYSTEM`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AlteredValue {
+    /// Its key is not in the DCS, so a reader cannot test a guess of the value.
+    pub digest: String,
+    /// `None` if the value is long, or can contain a secret.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub text: Option<String>,
 }
 
 impl HostReport {

@@ -73,7 +73,7 @@ pub use disk::{Disk, DiskError, DiskSpace, DiskTrouble, DiskUse, Inodes};
 pub use early::{Contact, EarlyReport, FencingVote, RESIGNATION_HEADER, Reach, Resignation};
 pub use error::{Error, Result, ResultExt};
 pub use failover::{FAILOVERS_MAX, FailoverCause, FailoverSummary, LeaderLoss, Stall, WalLoss};
-pub use host::HostReport;
+pub use host::{AlteredValue, HostReport};
 pub use host_port::HostPort;
 pub use instant::{Instant, Now, WallTime, millis};
 pub use lag::{Lag, StandbyLag};

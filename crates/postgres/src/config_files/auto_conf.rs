@@ -11,7 +11,7 @@ pub(crate) const FILE: &str = "postgresql.auto.conf";
 const ARCHIVING: [&str; 2] = ["archive_command", "archive_library"];
 /// Turns a parameter into a custom one without effect. Unlike a comment, that survives the next
 /// `ALTER SYSTEM`.
-const SUSPENDED: &str = "pgherd.suspended_";
+pub(crate) const SUSPENDED: &str = "pgherd.suspended_";
 
 /// Disables the archiving parameters while the archive is suspended, and enables them again
 /// afterwards. Returns true if the file has changed.

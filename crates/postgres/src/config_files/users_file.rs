@@ -39,6 +39,13 @@ pub(crate) fn all_parameters(server: &Postgres) -> BTreeMap<String, String> {
     parameters
 }
 
+/// The parameters in `postgresql.auto.conf`.
+pub(crate) fn altered_parameters(data_dir: &Path) -> BTreeMap<String, String> {
+    let mut parameters = BTreeMap::new();
+    read(&data_dir.join(auto_conf::FILE), 0, &mut parameters);
+    parameters
+}
+
 /// Skips what it cannot read; PostgreSQL reports that.
 fn read(file: &Path, depth: u32, parameters: &mut BTreeMap<String, String>) {
     if depth > DEPTH_MAX {

@@ -4,6 +4,7 @@
 //! each distinct need, which finds any change of the host. The remaining time finds new needs:
 //! first in the databases whose files have changed, then in those that were visited longest ago.
 
+mod altered;
 mod database;
 mod profile;
 
@@ -129,6 +130,7 @@ impl HostCheck {
         let session = Session::open(options, &address, STATEMENT_TIMEOUT).await?;
         self.profile.update(&session, options).await?;
         let is_standby = session.column("SELECT pg_is_in_recovery()").await? == ["t"];
+        let altered = altered::read(&session, options, config).await?;
         let server = (options, &address);
         let own = database::scan(&options.database, OWN_LIBRARIES, server, &mut self.crashes).await;
         let failure = own.map(|scan| self.own_libraries = scan).err();
@@ -161,6 +163,8 @@ impl HostCheck {
         let mut result = self.result(is_standby, restart_hint(options).await.as_deref());
         let failure = failure.map(|cause| err!("PostgreSQL's own libraries", source = cause));
         result.failures.extend(failure);
+        result.findings.extend(altered.findings);
+        result.report.altered = altered.published;
         // A value that depends on the role is an intended difference.
         for by_role in config.overlays.values().flat_map(|it| &it.parameters) {
             result
@@ -242,6 +246,7 @@ impl HostCheck {
             report: HostReport {
                 defects: defects.into_iter().take(HostReport::ITEMS_MAX).collect(),
                 parameters: self.profile.parameters.clone(),
+                altered: None,
                 certificate_names: self.profile.certificate_names.clone(),
                 unlogged_tables,
                 checked_for: None,
