@@ -19,6 +19,7 @@ mod shared_addresses;
 mod slot_log;
 mod slow_network;
 mod sync_log;
+mod unguarded_consumers;
 
 pub use config::ConfigTree;
 pub use dispatch::Links;

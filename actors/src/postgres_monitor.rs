@@ -9,8 +9,8 @@ use pgherd_clock::{Cadence, boottime, sleep_until};
 use pgherd_messages::coordinator::{HostChecked, PostgresObserved};
 use pgherd_messages::postgres_monitor::MonitorCommand;
 use pgherd_postgres::{
-    GapArchiver, Observation, Observer, ServerCheck, WAL_SEARCH_TIMEOUT, find_wal_end,
-    needs_wal_end,
+    ConsumerCheck, GapArchiver, Observation, Observer, ServerCheck, WAL_SEARCH_TIMEOUT,
+    find_wal_end, needs_wal_end,
 };
 use pgherd_postmaster::Postmaster;
 use pgherd_process::PidFd;
@@ -41,6 +41,7 @@ pub struct PostgresMonitor {
     walsenders: WalsenderWatch,
     gap_archiver: GapArchiver,
     server_check: ServerCheck,
+    consumer_check: ConsumerCheck,
     host_trigger: watch::Sender<Trigger>,
     finding_wal_end: bool,
     hung: Option<SpawnHandle>,
@@ -73,6 +74,7 @@ impl PostgresMonitor {
             walsenders: WalsenderWatch::default(),
             gap_archiver: GapArchiver::default(),
             server_check: ServerCheck::default(),
+            consumer_check: ConsumerCheck::default(),
             host_trigger: watch::Sender::default(),
             finding_wal_end: false,
             hung: None,
@@ -156,6 +158,7 @@ impl PostgresMonitor {
             self.gap_archiver.observed(self.observer.server(), running);
         }
         self.server_check.observed(self.observer.server(), &state);
+        self.consumer_check.observed(self.observer.server(), &state);
         let in_recovery = state.running().map(|it| it.in_recovery);
         self.host_trigger.send_if_modified(|it| {
             std::mem::replace(&mut it.in_recovery, in_recovery) != in_recovery

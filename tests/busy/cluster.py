@@ -34,6 +34,10 @@ class BusyCluster(InitCluster):
         pacing = Pacing(after_success=0.02, after_standby=0.1, after_failure=0.2)
         self.writers = Writers(self.local_targets(), pacing=pacing, statement=statement)
 
+    @property
+    def bin_dir(self) -> Path:
+        return self._bin_dir
+
     def node_config(self, node: Node) -> Config:
         config = super().node_config(node)
         if node in self.witnesses:

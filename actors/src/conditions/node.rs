@@ -30,7 +30,7 @@ pgherd_conditions::conditions! {
     REPLAY_STALLED {
         id: "replay_stalled",
         severity: Warning,
-        remedy: "end long transactions on that member or lower max_standby_streaming_delay; without a conflict, check its storage and the server log",
+        remedy: "let the conflicting query on that member finish, or terminate it; without a conflict, check its storage and the server log",
     }
     /// The watchdog is required and cannot be used, so the member cannot be the leader.
     WATCHDOG_UNUSABLE {
@@ -72,6 +72,13 @@ pgherd_conditions::conditions! {
         severity: Warning,
         remedy: "check whether its consumer has missed changes, then drop it there with pg_drop_replication_slot()",
         delay_s: 15,
+    }
+    /// A logical slot lacks `failover = true`, so `manage_synchronized_standby_slots` does not keep
+    /// its consumer behind the standbys.
+    CONSUMER_NOT_WAITING {
+        id: "consumer_not_waiting",
+        severity: Advice,
+        remedy: "disable the subscription, run ALTER SUBSCRIPTION name SET (failover = true), and enable it; for another consumer, use its failover option",
     }
     /// Another client streams with the `application_name` of a member, which therefore cannot be a
     /// synchronous standby.

@@ -1,7 +1,7 @@
 //! Raises the conditions that follow from the node's status, and passes the conditions of all
 //! components to the member key.
 
-use super::{Coordinator, reason_log, slot_log};
+use super::{Coordinator, reason_log, slot_log, unguarded_consumers};
 use crate::conditions::node::*;
 use crate::mailbox;
 use actix::prelude::*;
@@ -57,6 +57,7 @@ pub fn update(reason: &Reason, status: &NodeStatus) {
     DCS_FAILURE.set_all(status.dcs_survey.failures.iter().enumerate());
     slot_log::update_conditions(&status.slot_notes);
     slot_log::update_unmanaged(status);
+    unguarded_consumers::update(status);
     BACKUP_UNCONFIGURED.set(
         status.cluster.as_ref().and_then(|(cluster, _)| {
             backup_unconfigured(cluster, cluster.members.get(&status.name)?)

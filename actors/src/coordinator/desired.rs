@@ -86,9 +86,8 @@ impl Coordinator {
             return;
         };
         let names = Vec::from_iter(slots.iter().map(String::as_str)).join(", ");
-        log::info!(
-            "consumers of logical slots now wait for the standbys that use these slots: {names}"
-        );
+        // PostgreSQL logs the change too, and most clusters have no logical consumer.
+        log::debug!("setting synchronized_standby_slots to '{names}'");
         self.sent.synchronized_standby_slots = Some(slots.clone());
         self.operate(OperatorCommand::SetSynchronizedStandbySlots(slots));
     }

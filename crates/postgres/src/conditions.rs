@@ -10,6 +10,19 @@ conditions! {
         remedy: "correct the error that PostgreSQL reports; the agent retries within 5 minutes",
         delay_s: 15,
     }
+    /// The consumer of a logical slot had received WAL that the new primary lacks. It has skipped
+    /// changes, and may have rows that the cluster has lost.
+    CONSUMER_AHEAD {
+        id: "consumer_ahead",
+        severity: Critical,
+        remedy: "drop the slot and reinitialize its consumer, or repair its data and delete the file that the hint names",
+    }
+    /// `hot_standby_feedback` is configured as `off`, but logical slots need it on this standby.
+    STANDBY_FEEDBACK_FORCED {
+        id: "standby_feedback_forced",
+        severity: Advice,
+        remedy: "set hot_standby_feedback to on, or give this member the tag nofailover, with which it keeps no logical slots",
+    }
     /// Without a `backup` section, the configured archiver fails or hangs, so WAL accumulates.
     ARCHIVE_COMMAND_FAILING {
         id: "archive_command_failing",

@@ -89,5 +89,6 @@ pub use settings::options::{DEFAULT_CTL_TIMEOUT, PostgresOptions, os_user, user_
 pub use settings::paths::{staging_dir, state_dir, uncreatable_reason};
 pub use settings::server_config::ServerConfig;
 pub use slots::align::align as align_slots;
+pub use slots::consumer_check::ConsumerCheck;
 pub use sql::replication::wal_of;
 pub use sql::server_facts::ARCHIVE_BACKLOG;

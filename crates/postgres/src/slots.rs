@@ -1,10 +1,12 @@
 //! Manages the replication slots of this server, and queries the leader about its slots.
 
 pub(crate) mod align;
+pub(crate) mod consumer_check;
 pub(crate) mod decoding_start;
 pub(crate) mod demand;
 pub(crate) mod leader;
 mod logical_advance;
+pub(crate) mod marks;
 pub(crate) mod slot_files;
 pub(crate) mod snapshots;
 pub mod state_file;

@@ -1,5 +1,6 @@
 //! Every statement that pgherd sends to PostgreSQL, except those that create roles.
 
+pub(crate) mod consumer_positions;
 pub(crate) mod pending_restart;
 pub mod queries;
 pub(crate) mod recovery_conflicts;

@@ -86,6 +86,8 @@ pub const PROMOTING: &str = "promoting";
 pub const STANDBY_NAMES: &str = "synchronous_standby_names";
 /// The replication slots that pgherd may drop.
 pub const MANAGED_SLOTS: &str = "managed_slots";
+/// One file for each slot with the condition `consumer_ahead`; deleting it ends the condition.
+pub const CONSUMERS_AHEAD_DIR: &str = "consumers_ahead";
 /// The parameters of the last running server, used if a new configuration fails to start.
 pub const WORKING_PARAMETERS: &str = "settings.worked";
 /// Parameters that are being validated.

@@ -26,7 +26,14 @@ impl ReplayStall {
             None if wait_event == "RecoveryApplyDelay" => return None,
             None => format!("the startup process makes no progress (wait event: {wait_event})"),
         };
-        Some(err!("WAL replay is stalled: {cause}"))
+        let error = err!("WAL replay is stalled: {cause}");
+        Some(match Resource::of(wait_event) {
+            Some(Resource::Snapshot) => error.with_hint(
+                "let the query on that member finish, or terminate it; to run long queries such as \
+                 pg_dump there, run pgherd edit-config -p hot_standby_feedback=on",
+            ),
+            _ => error,
+        })
     }
 
     fn waiting_since(&self, running: &RunningServer) -> Option<Instant> {

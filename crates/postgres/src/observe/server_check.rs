@@ -6,12 +6,13 @@
 mod access_rules;
 mod passwords;
 mod plugins;
+mod standby_feedback;
 mod wraparound;
 
 use crate::conditions::{
     ARCHIVE_COMMAND_FAILING, FILE_INVALID, OUTPUT_PLUGIN_UNAVAILABLE, PASSWORD_INVALID,
-    PRE_PROMOTE_UNUSABLE, REPLICATION_NOT_ALLOWED, SETTING_OVERRIDDEN, WRAPAROUND_APPROACHING,
-    WRAPAROUND_IMMINENT,
+    PRE_PROMOTE_UNUSABLE, REPLICATION_NOT_ALLOWED, SETTING_OVERRIDDEN, STANDBY_FEEDBACK_FORCED,
+    WRAPAROUND_APPROACHING, WRAPAROUND_IMMINENT,
 };
 use crate::config_files::{cache_file, overrides};
 use crate::server::Postgres;
@@ -40,7 +41,7 @@ const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(4);
 /// Keeps the check out of the way of a start, a promotion or a series of reloads.
 const SETTLING_TIME: Duration = Duration::from_secs(2);
 
-static KINDS: [&Kind; 9] = [
+static KINDS: [&Kind; 10] = [
     &ARCHIVE_COMMAND_FAILING,
     &FILE_INVALID,
     &OUTPUT_PLUGIN_UNAVAILABLE,
@@ -48,6 +49,7 @@ static KINDS: [&Kind; 9] = [
     &PRE_PROMOTE_UNUSABLE,
     &REPLICATION_NOT_ALLOWED,
     &SETTING_OVERRIDDEN,
+    &STANDBY_FEEDBACK_FORCED,
     &WRAPAROUND_APPROACHING,
     &WRAPAROUND_IMMINENT,
 ];
@@ -139,6 +141,7 @@ async fn run(server: Arc<Postgres>, replication: watch::Receiver<Replication>) {
             dynamic: server.dynamic(),
             config: server.config(),
             archive_is_suspended: server.archive_is_suspended(),
+            needs_standby_feedback: server.needs_standby_feedback(&server.config()),
         };
         match check(inputs, replication, &mut parameter_files).await {
             Ok(problems) => {
@@ -168,6 +171,7 @@ struct Inputs {
     dynamic: Arc<DynamicConfig>,
     config: ServerConfig,
     archive_is_suspended: bool,
+    needs_standby_feedback: bool,
 }
 
 /// Runs the agent's check in another process, which needs no running agent.
@@ -177,6 +181,7 @@ pub async fn check_server(options: PostgresOptions) -> Result<Vec<Finding>, SqlE
         config: cache_file::cached_config(&options),
         // Only the agent knows. `doctor` has a more detailed check of the archiver.
         archive_is_suspended: true,
+        needs_standby_feedback: false,
         options: Arc::new(options),
     };
     let replication = Replication {
@@ -227,6 +232,7 @@ fn evaluate(
     preloaded_libraries: &str,
 ) -> Vec<Finding> {
     let mut problems = Vec::from_iter(pre_promote(server));
+    problems.extend(standby_feedback::check(server, replication));
     problems.extend(overrides::check(
         &server.options,
         &server.config,

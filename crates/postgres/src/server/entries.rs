@@ -5,6 +5,10 @@ use crate::settings::paths::{INSIDE, WAL_INSIDE};
 use std::ffi::OsStr;
 use std::path::Path;
 
+/// The files of `slots/marks.rs`.
+pub(crate) const UNCHECKED_MARK: &str = "pgherd_unchecked";
+pub(crate) const AHEAD_MARK: &str = "pgherd_ahead";
+
 /// PostgreSQL manual, "Database File Layout".
 const DATA: [&str; 18] = [
     "PG_VERSION",
@@ -144,7 +148,7 @@ pub(crate) fn is_server_file(path: &Path) -> bool {
             "replorigin_checkpoint" | "replorigin_checkpoint.tmp",
         ] => true,
         ["pg_replslot", _, name] => {
-            ["state", "state.tmp"].contains(name)
+            ["state", "state.tmp", UNCHECKED_MARK, AHEAD_MARK].contains(name)
                 || (name.starts_with("xid-") && has_extension(name, &["spill"]))
         }
         ["pg_stat" | "pg_stat_tmp", name] => {
@@ -309,6 +313,8 @@ mod tests {
             "pg_wal/.pgherd.wal.clone/000000010000000000000001",
             "pg_upgrade_output.d/20260101T120000.123/log/pg_upgrade_server.log",
             "pg_replslot/n2/state",
+            "pg_replslot/cdc/pgherd_ahead",
+            "pg_replslot/cdc/pgherd_unchecked",
             "pg_xact/000A",
             "pg_multixact/members/0000",
             "pg_snapshots/00000003-0000001B-1",

@@ -1,0 +1,306 @@
+//! Detects logical consumers that are ahead of a new primary.
+//!
+//! A consumer can receive WAL that the promoted standby lacks. It then requests its old position on
+//! the new timeline, and PostgreSQL skips every change before that position without an error. The
+//! slot shows this only until the new WAL has passed the position. The request stays visible in
+//! `pg_stat_activity`, so the first one after a promotion is compared with the switch point.
+//!
+//! The consumer's data stays wrong after the evidence has gone. A file in the state directory
+//! therefore keeps the condition until the slot is dropped or an operator deletes the file.
+
+use crate::conditions::CONSUMER_AHEAD;
+use crate::process::error::{Outcome, Tried};
+use crate::server::state_dir::make_parents;
+use crate::server::{Postgres, files};
+use crate::slots::marks::{self, Mark};
+use crate::sql::consumer_positions::{self, ConsumerPosition};
+use pgherd_conditions::Finding;
+use pgherd_process::task::spawn_blocking;
+use pgherd_state_file::names;
+use pgherd_types::{Lsn, PostgresState, RunningServer, err};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+/// Short, because a consumer's second request cannot be distinguished from its first.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Checks in the background while a consumer is unchecked or reported.
+#[derive(Debug, Default)]
+pub struct ConsumerCheck {
+    task: Option<(JoinHandle<()>, watch::Sender<Option<Primary>>)>,
+}
+
+/// The part of an observation on which the check depends.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Primary {
+    switch_point: Lsn,
+    /// The processes that use a slot whose position is beyond the end of WAL.
+    suspects: Vec<u32>,
+}
+
+impl Primary {
+    fn of(running: &RunningServer) -> Option<Self> {
+        let slots = running.slots.iter();
+        let beyond_wal = slots.filter(|slot| slot.confirmed > Some(running.flushed));
+        let last_switch = running.history.last().filter(|_| !running.in_recovery)?;
+        Some(Self {
+            switch_point: last_switch.switch_lsn,
+            suspects: beyond_wal.filter_map(|slot| slot.active_pid).collect(),
+        })
+    }
+}
+
+impl ConsumerCheck {
+    /// Call this after each observation.
+    pub fn observed(&mut self, server: &Arc<Postgres>, state: &PostgresState) {
+        let (_, sender) = self.task.get_or_insert_with(|| {
+            let (sender, receiver) = watch::channel(None);
+            (tokio::spawn(run(server.clone(), receiver)), sender)
+        });
+        let primary = state.running().and_then(Primary::of);
+        sender.send_if_modified(|known| std::mem::replace(known, primary.clone()) != primary);
+    }
+}
+
+impl Drop for ConsumerCheck {
+    fn drop(&mut self) {
+        if let Some((task, _)) = self.task.take() {
+            task.abort();
+        }
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    /// The consumer has not resumed yet.
+    Unknown,
+    NotAhead,
+    Ahead {
+        position: Lsn,
+        wal_end: Lsn,
+    },
+}
+
+/// `switch_point` is given if the consumer had not resumed since the promotion. Otherwise only its
+/// request is evidence, because some clients confirm more than they have received.
+fn verdict(consumer: &ConsumerPosition, switch_point: Option<Lsn>) -> Verdict {
+    let wal_end = switch_point.unwrap_or(consumer.flushed);
+    let ahead = |position| Verdict::Ahead { position, wal_end };
+    match consumer.requested {
+        Some(position) if position > wal_end => ahead(position),
+        Some(_) => Verdict::NotAhead,
+        None if switch_point.is_none() => Verdict::NotAhead,
+        None if consumer.confirmed > consumer.flushed => ahead(consumer.confirmed),
+        None if consumer.confirmed > wal_end => Verdict::NotAhead,
+        None => Verdict::Unknown,
+    }
+}
+
+/// The text of the condition for each slot.
+type Reports = BTreeMap<String, String>;
+
+async fn run(server: Arc<Postgres>, mut primary: watch::Receiver<Option<Primary>>) {
+    let mut unsaved = Reports::new();
+    loop {
+        let observed = primary.borrow_and_update().clone();
+        let is_pending = check(&server, observed, &mut unsaved).await;
+        if let Err(cause) = &is_pending {
+            log::debug!("could not check the consumers of logical slots: {cause}");
+        }
+        if is_pending.unwrap_or(true) {
+            sleep(CHECK_INTERVAL).await;
+        } else if primary.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Returns whether the check must be repeated. A report stays in `unsaved` until it is on disk.
+async fn check(
+    server: &Arc<Postgres>,
+    primary: Option<Primary>,
+    unsaved: &mut Reports,
+) -> Outcome<bool> {
+    // The marks are read before the query, which proves that no rewind had removed them.
+    let stored = on_disk(server, Stored::read).await?;
+    let mut reports = stored.reports.clone();
+    reports.extend(unsaved.clone());
+    publish(server, &reports);
+    let is_pending = !reports.is_empty();
+    let Some(primary) = primary else {
+        return Ok(is_pending);
+    };
+    let dropped: Vec<String> = (stored.reports.keys())
+        .filter(|slot| !stored.unchecked.contains(*slot) && !stored.ahead.contains(*slot))
+        .cloned()
+        .collect();
+    if stored.unchecked.is_empty()
+        && primary.suspects.is_empty()
+        && dropped.is_empty()
+        && unsaved.is_empty()
+    {
+        return Ok(is_pending);
+    }
+    let consumers = consumer_positions::of_primary(server).await;
+    let Some(consumers) = consumers.tried(|| "query their positions".to_owned())? else {
+        return Ok(true);
+    };
+    unsaved.retain(|slot, _| consumers.contains_key(slot));
+    let mut checked = Vec::new();
+    for (slot, consumer) in consumers {
+        let is_unchecked = stored.unchecked.contains(&slot);
+        match verdict(&consumer, is_unchecked.then_some(primary.switch_point)) {
+            Verdict::Ahead { position, wal_end }
+                if is_unchecked || !stored.ahead.contains(&slot) =>
+            {
+                let text = format!(
+                    "the consumer of the logical slot {slot} was ahead of the new primary: it \
+                     resumed at {position}, but the WAL ended at {wal_end}, so it skips the \
+                     changes in between and may have rows that the cluster has lost"
+                );
+                unsaved.entry(slot).or_insert(text);
+            }
+            Verdict::NotAhead if is_unchecked => match stored.reports.get(&slot) {
+                // A report from an earlier term as the primary now belongs to this slot.
+                Some(text) => drop(unsaved.insert(slot, text.clone())),
+                None => checked.push(slot),
+            },
+            _ => {}
+        }
+    }
+    let found = unsaved.clone();
+    let is_pending = is_pending || !found.is_empty() || !stored.unchecked.is_empty();
+    on_disk(server, move |server| {
+        save(server, &dropped, &checked, &found)
+    })
+    .await?;
+    unsaved.clear();
+    Ok(is_pending)
+}
+
+async fn on_disk<T: Send + 'static>(
+    server: &Arc<Postgres>,
+    work: impl FnOnce(&Postgres) -> Outcome<T> + Send + 'static,
+) -> Outcome<T> {
+    let server = server.clone();
+    spawn_blocking(move || work(&server)).await?
+}
+
+#[derive(Default)]
+struct Stored {
+    reports: Reports,
+    unchecked: BTreeSet<String>,
+    ahead: BTreeSet<String>,
+}
+
+impl Stored {
+    fn read(server: &Postgres) -> Outcome<Self> {
+        let mut stored = Self::default();
+        for file in files::entries(&report_dir(server))? {
+            let slot = file.file_name().to_string_lossy().into_owned();
+            // A temporary file has an extension, and a slot's name has no dot.
+            if let Some(text) = files::read(&file.path())?.filter(|_| !slot.contains('.')) {
+                let text = String::from_utf8_lossy(&text).trim().to_owned();
+                stored.reports.insert(slot, text);
+            }
+        }
+        let reported = stored.reports.keys().cloned();
+        for slot in marks::logical_slots(server).into_iter().chain(reported) {
+            if Mark::Unchecked.is_set(server, &slot)? {
+                stored.unchecked.insert(slot);
+            } else if Mark::Ahead.is_set(server, &slot)? {
+                stored.ahead.insert(slot);
+            }
+        }
+        Ok(stored)
+    }
+}
+
+fn report_dir(server: &Postgres) -> PathBuf {
+    server.state.path().join(names::CONSUMERS_AHEAD_DIR)
+}
+
+fn save(server: &Postgres, dropped: &[String], checked: &[String], found: &Reports) -> Outcome<()> {
+    for slot in dropped {
+        files::remove(&report_dir(server).join(slot))?;
+    }
+    for slot in checked {
+        Mark::Ahead.remove(server, slot)?;
+        Mark::Unchecked.remove(server, slot)?;
+    }
+    for (slot, text) in found {
+        // A report without a mark would be taken for that of a dropped slot.
+        Mark::Ahead.set_durably(server, slot)?;
+        let path = report_dir(server).join(slot);
+        make_parents(&path, server.options.run_as)?;
+        server.state.write(&path, &format!("{text}\n"))?;
+        Mark::Unchecked.remove(server, slot)?;
+    }
+    Ok(())
+}
+
+fn publish(server: &Postgres, reports: &Reports) {
+    let finding = |(slot, text): (&String, &String)| {
+        let error = err!(
+            "{text}",
+            hint = "drop the slot and reinitialize its consumer; if you repair the data instead, or \
+                    this member is no longer the primary, delete {} there",
+            report_dir(server).join(slot).display()
+        );
+        Finding::new(&CONSUMER_AHEAD, slot, error)
+    };
+    let found = Vec::from_iter(reports.iter().map(finding));
+    (server.conditions).replace(&|known| *known.kind == CONSUMER_AHEAD, &found);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SWITCH_POINT: Lsn = Lsn(100);
+
+    /// The primary has flushed its WAL up to 200.
+    fn of(requested: Option<u64>, confirmed: u64, switch_point: Option<Lsn>) -> Verdict {
+        let consumer = ConsumerPosition {
+            requested: requested.map(Lsn),
+            confirmed: Lsn(confirmed),
+            flushed: Lsn(200),
+        };
+        verdict(&consumer, switch_point)
+    }
+
+    fn ahead(position: u64, wal_end: u64) -> Verdict {
+        Verdict::Ahead {
+            position: Lsn(position),
+            wal_end: Lsn(wal_end),
+        }
+    }
+
+    #[test]
+    fn the_first_request_after_a_promotion_is_compared_with_the_switch_point() {
+        let first = |requested, confirmed| of(requested, confirmed, Some(SWITCH_POINT));
+        assert_eq!(first(Some(100), 180), Verdict::NotAhead);
+        assert_eq!(first(Some(101), 180), ahead(101, 100));
+        assert_eq!(first(Some(300), 90), ahead(300, 100));
+    }
+
+    #[test]
+    fn without_a_request_the_confirmed_position_decides() {
+        let first = |confirmed| of(None, confirmed, Some(SWITCH_POINT));
+        assert_eq!(first(100), Verdict::Unknown);
+        assert_eq!(first(200), Verdict::NotAhead);
+        assert_eq!(first(201), ahead(201, 100));
+    }
+
+    #[test]
+    fn a_later_request_is_compared_with_the_end_of_wal() {
+        assert_eq!(of(Some(200), 250, None), Verdict::NotAhead);
+        assert_eq!(of(None, 250, None), Verdict::NotAhead);
+        assert_eq!(of(Some(250), 250, None), ahead(250, 200));
+    }
+}

@@ -1,0 +1,84 @@
+//! Empty files in the directory of a logical slot. PostgreSQL removes them with the slot, so they
+//! distinguish it from a later slot of the same name, however soon that one is created.
+
+use crate::process::error::{Outcome, Tried};
+use crate::server::entries::{AHEAD_MARK, UNCHECKED_MARK};
+use crate::server::file_modes::file_mode;
+use crate::server::state_dir::set_owner;
+use crate::server::{Postgres, files};
+use crate::slots::state_file;
+use std::fs::{self, File};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Mark {
+    /// The slot predates the last promotion, and its consumer has not resumed since.
+    Unchecked,
+    /// The slot's consumer has been reported as ahead of this primary.
+    Ahead,
+}
+
+impl Mark {
+    fn path(self, server: &Postgres, slot: &str) -> PathBuf {
+        directory(server).join(slot).join(match self {
+            Self::Unchecked => UNCHECKED_MARK,
+            Self::Ahead => AHEAD_MARK,
+        })
+    }
+
+    pub fn is_set(self, server: &Postgres, slot: &str) -> Outcome<bool> {
+        files::exists(&self.path(server, slot))
+    }
+
+    fn set(self, server: &Postgres, slot: &str) -> Outcome<()> {
+        let path = self.path(server, slot);
+        File::options()
+            .create(true)
+            .append(true)
+            .mode(file_mode(&server.options.data_dir))
+            .open(&path)
+            .tried(|| format!("create {}", path.display()))?;
+        set_owner(&path, server.options.run_as)
+    }
+
+    pub fn set_durably(self, server: &Postgres, slot: &str) -> Outcome<()> {
+        self.set(server, slot)?;
+        let path = directory(server).join(slot);
+        File::open(&path)
+            .and_then(|dir| dir.sync_all())
+            .tried(|| format!("flush {}", path.display()))
+    }
+
+    pub fn remove(self, server: &Postgres, slot: &str) -> Outcome<()> {
+        files::remove(&self.path(server, slot))
+    }
+}
+
+fn directory(server: &Postgres) -> PathBuf {
+    server.options.data_dir.join("pg_replslot")
+}
+
+/// The names of the logical slots on disk.
+pub(super) fn logical_slots(server: &Postgres) -> Vec<String> {
+    let is_logical = |slot: &fs::DirEntry| {
+        fs::read(slot.path().join("state")).is_ok_and(|state| state_file::is_logical(&state))
+    };
+    files::readable_entries(directory(server))
+        .filter(is_logical)
+        .filter_map(|slot| slot.file_name().into_string().ok())
+        .filter(|name| !name.ends_with(".tmp"))
+        .collect()
+}
+
+/// Called before a promotion, which must neither wait for a flush nor fail because of a mark.
+pub(crate) fn mark_unchecked(server: &Postgres) {
+    for slot in logical_slots(server) {
+        if let Err(cause) = Mark::Unchecked.set(server, &slot) {
+            log::warn!(
+                "{cause}; pgherd may not detect whether the consumer of the slot {slot} is ahead of \
+                 the new primary"
+            );
+        }
+    }
+}
