@@ -4,8 +4,9 @@ use crate::conditions::server::{FailingOrders, SLOTS_NOT_UPDATED};
 use actix::prelude::*;
 use pgherd_messages::coordinator::SlotsAligned;
 use pgherd_messages::slot_manager::AlignSlots;
-use pgherd_postgres::{Postgres, align_slots};
-use pgherd_types::{Instant, ResultExt, err};
+use pgherd_postgres::{Postgres, align_slots, free_full_volume, invalidate_slots};
+use pgherd_process::task::spawn_blocking;
+use pgherd_types::{Instant, Result, ResultExt, SlotReport, SlotTarget, err};
 use std::sync::Arc;
 
 pub struct SlotManager {
@@ -45,7 +46,7 @@ impl Handler<AlignSlots> for SlotManager {
         let (server, aligned) = (self.server.clone(), self.aligned.clone());
         let work = async move {
             let result = match in_time(fence) {
-                true => align_slots(&server, &target, || in_time(fence)).await,
+                true => align(&server, &target, fence).await,
                 false => Err(err!("the lease expired before the slots could be changed")),
             };
             let failure = result
@@ -61,6 +62,21 @@ impl Handler<AlignSlots> for SlotManager {
                 .map(|failure, manager, _| manager.failures.record(failure)),
         );
     }
+}
+
+async fn align(
+    server: &Arc<Postgres>,
+    target: &SlotTarget,
+    fence: Option<Instant>,
+) -> Result<SlotReport> {
+    if target.frees_wal {
+        let server = server.clone();
+        spawn_blocking(move || free_full_volume(&server)).await?;
+    }
+    if let Some(bytes) = target.wal_limit {
+        invalidate_slots(server, bytes);
+    }
+    align_slots(server, target, || in_time(fence)).await
 }
 
 /// False once the lease has expired.

@@ -93,7 +93,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Slot {{ $labels.slot }} on {{ $labels.name }} ({{ $labels.scope }}) retains {{ $value | humanize1024 }}B of WAL"
-          remedy: "Start its consumer, or drop the slot. max_slot_wal_keep_size limits the WAL that slots retain."
+          remedy: "Start its consumer, or drop the slot. invalidate_lagging_slots keeps it from filling the volume."
           runbook: "docs/reference/events.md#slot-warnings"
 
       - alert: PostgresNoSynchronousStandby

@@ -5,6 +5,7 @@ use super::{Diagnosis, Node, Report, boot, wal};
 use pgherd_dcs::is_loopback;
 use pgherd_node_config::restapi::RestApi;
 use pgherd_sql_client::client::ClientConnection;
+use pgherd_types::Cluster;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -44,6 +45,14 @@ const OPEN_HBA: ServerItem = ServerItem {
     remedy: "restrict postgresql.pg_hba to your networks, with `pgherd edit-config` unless the members' files set it",
 };
 
+const SLOT_BUDGET: ServerItem = ServerItem {
+    check: "slot_budget",
+    query: "SELECT 1 FROM pg_catalog.pg_settings \
+        WHERE name = 'max_slot_wal_keep_size' AND source = 'default'",
+    message: "the replication slot of a stopped consumer can fill the primary's WAL volume",
+    remedy: "run `pgherd edit-config -s invalidate_lagging_slots=true`, which invalidates the slot before that",
+};
+
 pub fn check_host(node: &Node, report: &mut Report) {
     let postgresql = &node.settings.postgresql;
     let service = boot::competing_service(Path::new("/etc"), postgresql.port, &postgresql.data_dir);
@@ -52,15 +61,31 @@ pub fn check_host(node: &Node, report: &mut Report) {
     report.advise("store_disk", shared_disk(node));
 }
 
-pub async fn check_server(node: &Node<'_>, connection: &ClientConnection, report: &mut Report) {
+pub async fn check_server(
+    node: &Node<'_>,
+    connection: &ClientConnection,
+    cluster: Option<&Cluster>,
+    report: &mut Report,
+) {
     let backups = node.settings.backup.is_none().then_some(BACKUPS);
-    for item in backups.into_iter().chain([MEMORY, OPEN_HBA]) {
+    let budget = cluster
+        .and_then(lacks_slot_budget)
+        .unwrap_or(false)
+        .then_some(SLOT_BUDGET);
+    for item in backups.into_iter().chain([MEMORY, OPEN_HBA]).chain(budget) {
         match wal::rows(connection, item.query).await {
             Ok(rows) if rows.is_empty() => {}
             Ok(_) => report.advise(item.check, [Diagnosis::new(item.message, item.remedy)]),
             Err(cause) => report.skip(item.check, cause),
         }
     }
+}
+
+fn lacks_slot_budget(cluster: &Cluster) -> Option<bool> {
+    let text = &cluster.config.as_ref()?.text;
+    let read = pgherd_dynamic_config::read(text, &Default::default(), true).ok()?;
+    let settings = &read.config.settings;
+    Some(settings.use_slots && !settings.slots.invalidates)
 }
 
 fn plain_http(api: &RestApi) -> Option<Diagnosis> {

@@ -123,7 +123,7 @@ async fn check_own_server(node: &Node<'_>, cluster: Option<&Cluster>, report: &m
     }
     if let Ok(connection) = agent_connection {
         wal::check(&connection, cluster, &node.settings.name, report).await;
-        checklist::check_server(node, &connection, report).await;
+        checklist::check_server(node, &connection, cluster, report).await;
         if cluster.is_some_and(|cluster| cluster.members.len() > 1) {
             recovery::check_rewind(node, report).await;
         }

@@ -67,14 +67,17 @@ fn a_healthy_node_passes_and_each_injected_error_is_reported() {
     let (code, text) = doctor(node, &settings, 0o600);
     assert!(code == Some(0) && text.contains("Advice: "), "{text}");
     assert!(!text.ends_with("no problems found\n"), "{text}");
-    assert_eq!(advice(node), ["backups", "memory", "replication_mode"]);
+    assert_eq!(
+        advice(node),
+        ["backups", "memory", "slot_budget", "replication_mode"]
+    );
     node.sql("ALTER SYSTEM SET effective_cache_size = '1GB'");
     let hba = node.data_dir().join("pg_hba.conf");
     let rules = fs::read_to_string(&hba).expect("read pg_hba.conf");
     fs::write(hba, rules + "host other other 0.0.0.0/0 md5\n").expect("write pg_hba.conf");
     node.sql("SELECT pg_reload_conf()");
     eventually(PATIENCE, "the advice follows the configuration", || {
-        (advice(node) == ["backups", "pg_hba", "replication_mode"]).then_some(())
+        (advice(node) == ["backups", "pg_hba", "slot_budget", "replication_mode"]).then_some(())
     });
 
     let directory = node.directory();

@@ -39,8 +39,15 @@ pgherd_conditions::conditions! {
         remedy: "see the agent's log, and check watchdog.device and its permissions",
         is_logged: false,
     }
-    /// A replication slot is invalidated, differs from its configuration, cannot exist on this
-    /// server, awaits a restart, or retains more than `slot_wal_warning`.
+    /// A replication slot is invalidated, so its consumer cannot resume.
+    SLOT_INVALIDATED {
+        id: "slot_invalidated",
+        severity: Critical,
+        remedy: "drop the slot with pg_drop_replication_slot(), and reinitialize its consumer",
+        is_logged: false,
+    }
+    /// A replication slot differs from its configuration, cannot exist on this server, awaits a
+    /// restart, or retains much WAL.
     SLOT_WARNING {
         id: "slot_warning",
         severity: Warning,

@@ -1,7 +1,9 @@
 //! Logs each replication slot condition once, when it appears. The messages about unsafe and safe
 //! logical slots are Patroni's, because tools match them.
 
-use crate::conditions::node::{SLOT_LEFT_BEHIND, SLOT_NOT_REPLICATED, SLOT_UNSAFE, SLOT_WARNING};
+use crate::conditions::node::{
+    SLOT_INVALIDATED, SLOT_LEFT_BEHIND, SLOT_NOT_REPLICATED, SLOT_UNSAFE, SLOT_WARNING,
+};
 use pgherd_types::{NodeStatus, SeenSlot, SlotNote, err};
 use std::collections::BTreeSet;
 
@@ -9,6 +11,7 @@ use std::collections::BTreeSet;
 const NOT_SAFE_YET: &str = "not-safe-yet";
 /// A logical slot that was not safe to use when the node was promoted.
 const UNSAFE: &str = "unsafe";
+const LOST: &str = "lost";
 
 /// What was already logged.
 #[derive(Default)]
@@ -59,8 +62,13 @@ pub(super) fn update_conditions(notes: &[SlotNote]) {
     };
     // An unsafe promotion is a past event, an unknown slot can be deliberate, and the slot manager
     // reports its own failures.
-    let is_warning =
-        |note: &&SlotNote| !matches!(note.state, NOT_SAFE_YET | UNSAFE | "unknown" | "failing");
+    let is_warning = |note: &&SlotNote| {
+        !matches!(
+            note.state,
+            NOT_SAFE_YET | UNSAFE | LOST | "unknown" | "failing"
+        )
+    };
+    SLOT_INVALIDATED.set_all(notes.iter().filter(|note| note.state == LOST).map(found));
     SLOT_WARNING.set_all(notes.iter().filter(is_warning).map(found));
     SLOT_UNSAFE.set_all(
         notes

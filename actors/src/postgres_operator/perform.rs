@@ -5,8 +5,8 @@ use crate::backup_keeper::on_thread;
 use pgherd_backup::{check_restore, run_restore_step, switch_wal};
 use pgherd_postgres::{
     OperationControl, Outcome, Postgres, bootstrap, check_remote_site, check_slot_copy,
-    clone_by_basebackup, clone_from, copy_slots, follow, pre_promote, promote, restore, rewind,
-    start_primary, start_replica, stop_fast, stop_immediately,
+    clone_by_basebackup, clone_from, copy_slots, follow, free_full_volume, pre_promote, promote,
+    restore, rewind, start_primary, start_replica, stop_fast, stop_immediately,
 };
 use pgherd_types::{Operation, OperationEnd, OperationTask, StopMode, TaskEnd};
 use pgherd_upgrade::{discard_staged_upgrade, run_upgrade_step, suspend_unprepared_archive};
@@ -21,6 +21,9 @@ pub(super) async fn perform(
     let work = async {
         if copies_data(operation) && !matches!(operation, Operation::Rewind { .. }) {
             discard_staged_upgrade(server)?;
+        }
+        if starts(operation) || matches!(operation, Operation::Promote { .. }) {
+            free_full_volume(server);
         }
         // An operator may have restored the data directory while the agent was running.
         if starts(operation) && !server.archive_is_suspended() {

@@ -408,6 +408,8 @@ async fn slots_are_created_advanced_and_dropped_independently() {
         claim: [name("b1")].into(),
         forget: [name("b1")].into(),
         release: [].into(),
+        wal_limit: None,
+        frees_wal: false,
         changes: vec![
             SlotChange::Drop {
                 name: name("unwanted"),

@@ -72,6 +72,7 @@ impl DiskMonitor {
             unresponsive_from: self.unresponsive_from(state, wrote, interval, now),
             error: state.error.clone(),
             room: state.room.map(|(free, total)| self.room(free, total)),
+            wal_bytes: state.wal_bytes,
             inodes: state.inodes.map(|(free, total)| self.inodes(free, total)),
         })
     }

@@ -7,12 +7,14 @@
 //! replaced.
 //!
 //! Reading order: `place` (location of the probe file), `writer` (the thread), `fault`
-//! (classification of errors), `judge` (evaluation of the thread's state).
+//! (classification of errors), `judge` (evaluation of the thread's state), `reserve` (disk space
+//! for a start on a full volume).
 
 mod fault;
 mod free_space;
 mod judge;
 mod place;
+pub mod reserve;
 mod writer;
 
 pub use free_space::free_bytes;

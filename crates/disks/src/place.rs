@@ -12,11 +12,13 @@ use std::path::{Path, PathBuf};
 /// PostgreSQL manual allows backups to omit files whose names begin with `pgsql_tmp`, and
 /// `pg_basebackup` omits them.
 const IN_DATA_DIR: &str = "pgsql_tmp.pgherd";
+const SEGMENT_NAME_LENGTH: usize = 24;
 
-/// A probe file and its device.
+/// A probe file, the reserve file beside it, and their device.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Place {
     pub file: PathBuf,
+    pub reserve: PathBuf,
     pub device: u64,
 }
 
@@ -37,12 +39,35 @@ pub fn find(holds: DiskUse, data_dir: &Path, state_dir: &Path) -> io::Result<Opt
     // The state directory may be on another file system, whose errors do not affect PostgreSQL.
     if device_of(state_dir).is_ok_and(|found| found == Some(device)) {
         let file = state_dir.join(names::DISK_CHECK);
-        return Ok(Some(Place { file, device }));
+        let reserve = state_dir.join(names::DISK_RESERVE);
+        return Ok(Some(Place {
+            file,
+            reserve,
+            device,
+        }));
     }
     // A base backup needs an empty target directory, so no probe file may be created there.
     let has_data = data_dir.join("global/pg_control").try_exists()?;
     let file = directory.join(IN_DATA_DIR);
-    Ok(has_data.then_some(Place { file, device }))
+    let reserve = directory.join(crate::reserve::IN_DATA_DIR);
+    Ok(has_data.then_some(Place {
+        file,
+        reserve,
+        device,
+    }))
+}
+
+/// The size of the WAL segments, if they are on this device. All segments have the same size.
+pub fn wal_bytes(data_dir: &Path, device: u64) -> Option<u64> {
+    let wal = data_dir.join("pg_wal");
+    device_of(&wal).ok()?.filter(|found| *found == device)?;
+    let entries = std::fs::read_dir(wal).ok()?.flatten();
+    let is_segment =
+        |name: &[u8]| name.len() == SEGMENT_NAME_LENGTH && name.iter().all(u8::is_ascii_hexdigit);
+    let mut segments = entries.filter(|entry| is_segment(entry.file_name().as_encoded_bytes()));
+    let size =
+        segments.find_map(|entry| Some(entry.metadata().ok()?.len()).filter(|it| *it > 0))?;
+    Some(size * (segments.count() as u64 + 1))
 }
 
 /// `None` if the path does not exist.

@@ -1,7 +1,7 @@
 //! The writer thread, which is the only thread that accesses the disk.
 
 use crate::fault::{self, Fault};
-use crate::place;
+use crate::{place, reserve};
 use parking_lot::Mutex;
 use pgherd_types::{DiskError, DiskUse, Instant};
 use rustix::fs::{Mode, OFlags, major, minor, statvfs};
@@ -29,6 +29,8 @@ pub struct WriterState {
     pub room: Option<(u64, u64)>,
     /// Free and total inodes, if the file system limits them.
     pub inodes: Option<(u64, u64)>,
+    /// The size of the WAL segments, if they are on this file system.
+    pub wal_bytes: Option<u64>,
     /// The sysfs file with the I/O statistics of the underlying block device, if there is one.
     pub device: Option<PathBuf>,
 }
@@ -107,7 +109,7 @@ impl SharedState {
         let begun_at = pgherd_clock::boottime();
         // Locating the probe file can block as well.
         self.update(|state| state.writes_since = state.written_at.map(|_| begun_at));
-        let (written, usage) = match place::find(holds, data_dir, state_dir) {
+        let (written, usage, wal_bytes) = match place::find(holds, data_dir, state_dir) {
             Ok(None) => return self.update(|state| *state = WriterState::default()),
             Ok(Some(place)) => {
                 self.update(|state| {
@@ -117,13 +119,20 @@ impl SharedState {
                 let directory = place.file.parent().unwrap_or(data_dir);
                 let written = write_and_flush(&place.file)
                     .and_then(|()| allocate_inode(directory, &place.file));
-                (written, statvfs(directory).ok())
+                let usage = statvfs(directory).ok();
+                if let Some(fs) = &usage {
+                    let (free, total) = (fs.f_bavail * fs.f_frsize, fs.f_blocks * fs.f_frsize);
+                    // Some file systems cannot preallocate. The probe reports all other errors.
+                    let _ = reserve::maintain(&place.reserve, free, total);
+                }
+                (written, usage, place::wal_bytes(data_dir, place.device))
             }
-            Err(e) => (Err(e), None),
+            Err(e) => (Err(e), None, None),
         };
         let ended_at = pgherd_clock::boottime();
         self.update(|state| {
             state.writes_since = None;
+            state.wal_bytes = wal_bytes;
             state.room = usage
                 .as_ref()
                 .map(|fs| (fs.f_bavail * fs.f_frsize, fs.f_blocks * fs.f_frsize));

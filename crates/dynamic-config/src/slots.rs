@@ -35,6 +35,7 @@ pub(crate) fn read(document: &Section<'_>, before: &SlotSettings) -> SlotSetting
             size,
             bytes,
         ),
+        invalidates: document.flag("invalidate_lagging_slots", false, before.invalidates),
         adopts: document.flag("failover_consumer_slots", false, before.adopts),
         consumers_wait: document.flag(
             "manage_synchronized_standby_slots",

@@ -148,6 +148,7 @@ fn rows() -> Vec<Row> {
         [
             "manage_synchronized_standby_slots",
             "drop_unknown_slots",
+            "invalidate_lagging_slots",
             "failover_consumer_slots",
             "analyze_after_promotion",
         ]

@@ -9,7 +9,8 @@
 //! standby advances slots only while it is on the leader's timeline, because positions from a
 //! former leader may be on an abandoned branch.
 //!
-//! The agent changes only slots that it created or adopted, and merely reports others. It records
+//! The agent changes only slots that it created or adopted, and merely reports others, unless
+//! the user has extended the WAL budget to them. It records
 //! each name in the state directory before it creates the slot. A manually created slot is
 //! therefore never dropped, and a slot that was removed from the configuration while the member was
 //! down is still cleaned up.
@@ -31,18 +32,21 @@
 //! A member that is promoted regardless logs a warning and reports the slot as `unsafe`.
 //!
 //! Reading order: `wanted`, `changes`, `published`, `chain`, `memory`, `copy`, `ready`,
-//! `consumer`, `waited_for`, `notes`.
+//! `consumer`, `waited_for`, `retention`, `budget`, `outlook`, `notes`.
 
 mod activity;
+mod budget;
 mod chain;
 mod changes;
 pub(crate) mod consumer;
 pub mod copy;
 mod memory;
 mod notes;
+mod outlook;
 mod published;
 mod readiness;
 mod ready;
+mod retention;
 mod versions;
 mod waited_for;
 mod wanted;
@@ -53,6 +57,7 @@ pub use memory::{LeaderPositions, SlotMemory};
 pub use notes::notes;
 pub use published::{legacy_optime, positions_for_failsafe, status};
 pub use ready::{needed, required_slots, safe, unsafe_slots};
+pub(crate) use retention::WalVolume;
 pub use waited_for::waited_for;
 use wanted::wanted;
 
@@ -71,8 +76,7 @@ pub fn plan(
     }
     let wants = wanted(view, cluster, running, now);
     let compare = ready::comparison(view, cluster, running, &wants, now);
-    Some(SlotTarget {
-        compare,
-        ..changes::changes(view, cluster, running, &wants, now)
-    })
+    let mut target = changes::changes(view, cluster, running, &wants, now);
+    budget::enforce(view, cluster, running, &mut target);
+    Some(SlotTarget { compare, ..target })
 }

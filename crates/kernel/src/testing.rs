@@ -80,6 +80,7 @@ pub fn server(in_recovery: bool) -> RunningServer {
         receiver_pid: None,
         stream_error: None,
         wal_removed: false,
+        retention: Default::default(),
         latest_end: None,
         restore_command: false,
         upstream: in_recovery.then(|| ("b".into(), 5432)),

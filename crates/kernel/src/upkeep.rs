@@ -555,6 +555,9 @@ impl<'v> UpkeepPlanner<'v> {
         if view.operation.is_some() || (!running.in_recovery && !view.leads(self.now)) {
             return;
         }
+        if view.slots.nears_budget(running) {
+            self.observe_each_second();
+        }
         let Some(target) = slots::plan(view, cluster, running, self.now) else {
             return;
         };

@@ -233,6 +233,11 @@ pub(crate) fn parameters(
     {
         all.insert(waited_slots::PARAMETER.to_owned(), slots);
     }
+    let slot_limit = *server.directives.slot_limit.lock();
+    if let Some(limit) = slot_limit.filter(|limit| limit.on_primary == is_primary) {
+        all.entry("max_slot_wal_keep_size".to_owned())
+            .or_insert_with(|| format!("{}MB", limit.bytes >> 20));
+    }
     // The waiting segments of a former primary get a second link (`operations/unarchived_wal.rs`).
     if !is_primary
         && server.options.backup.is_some()

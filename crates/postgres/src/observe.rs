@@ -336,6 +336,9 @@ impl Observer {
         for slot in &mut running.slots {
             slot.managed = server.managed_slots.has(&slot.name);
         }
+        if server.directives.slot_limit.lock().is_some() {
+            running.retention.user_limit = None;
+        }
         running.slots_gone = server
             .managed_slots
             .missing_in(running.slots.iter().map(|slot| slot.name.as_str()));

@@ -402,6 +402,7 @@ impl Postgres {
             receiver_pid: None,
             stream_error: None,
             wal_removed: false,
+            retention: Default::default(),
             latest_end: streaming.then_some(end),
             restore_command: false,
             upstream: data.upstream.clone(),

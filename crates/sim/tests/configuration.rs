@@ -33,7 +33,8 @@ fn record_settings(values: &mut Values, settings: &Settings) {
             early_failover_timeout, disk_stall_timeout, standby_cluster, remote_site, dcs_outage_demote_early;
         nested: slots, sync, rewind;
         unread: primary_stop_timeout);
-    record!(values, SlotSettings = slots; drawn: permanent, ignore, drop_unknown, wal_warning, consumers_wait, adopts);
+    record!(values, SlotSettings = slots; drawn: permanent, ignore, drop_unknown, wal_warning, consumers_wait, adopts;
+        unread: invalidates);
     record!(values, SyncSettings = sync; drawn: mode, strict, node_count, maximum_lag, cross_site);
     record!(values, RewindPolicy = rewind; drawn: use_pg_rewind, replace_on_failure, replace_on_divergence);
 }

@@ -43,6 +43,8 @@ pub const GUARD_SOCKET: Pattern = Pattern("guard.v<version>.sock");
 pub const GUARD_LOG: &str = "guard.log";
 /// Written by the health check of the data volume.
 pub const DISK_CHECK: &str = "disk-check";
+/// Reserves disk space for a start or a promotion while the volume is low on space.
+pub const DISK_RESERVE: &str = "disk-reserve";
 
 // DCS
 

@@ -90,6 +90,8 @@ pub struct Disk {
     pub room: Option<DiskSpace>,
     /// Also `None` if the file system has no limit on inodes.
     pub inodes: Option<Inodes>,
+    /// The size of the WAL segments, if `pg_wal` is on this file system.
+    pub wal_bytes: Option<u64>,
 }
 
 impl Disk {

@@ -113,7 +113,8 @@ pub use settings::{LocalPolicy, RewindPolicy, Settings};
 pub use site::CrossSite;
 pub use slot::{
     ConsumerSlot, Decoding, LeaderSlots, PermanentSlot, SeenSlot, SlotChange, SlotComparison,
-    SlotFault, SlotKind, SlotMatcher, SlotNote, SlotReport, SlotSettings, SlotTarget, Xid,
+    SlotFault, SlotKind, SlotMatcher, SlotNote, SlotReport, SlotSettings, SlotTarget, WalRetention,
+    Xid,
 };
 pub use standby_cluster::{StandbyCluster, are_same_hosts};
 pub use store::StoreDescription;

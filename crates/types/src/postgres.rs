@@ -224,6 +224,7 @@ pub struct RunningServer {
     pub forked_at: Option<(Timeline, Lsn)>,
     /// Replication slots (not temporary ones).
     pub slots: Vec<SeenSlot>,
+    pub retention: crate::WalRetention,
     /// Slots that the agent recorded as managed ([`SeenSlot::managed`]) and that no longer exist.
     pub slots_gone: BTreeSet<String>,
     /// Standby connections.
@@ -412,6 +413,7 @@ impl PostgresState {
             receiver_pid: None,
             stream_error: None,
             wal_removed: false,
+            retention: Default::default(),
             latest_end: None,
             forked_at: None,
             ..standby.clone()

@@ -84,6 +84,8 @@ pub struct SlotSettings {
     pub consumers_wait: bool,
     /// `failover_consumer_slots`: logical slots that consumers create fail over like permanent ones.
     pub adopts: bool,
+    /// `invalidate_lagging_slots`: the WAL budget also applies to the user's slots.
+    pub invalidates: bool,
 }
 
 impl Default for SlotSettings {
@@ -95,6 +97,7 @@ impl Default for SlotSettings {
             wal_warning: 4 << 30,
             consumers_wait: false,
             adopts: false,
+            invalidates: false,
         }
     }
 }
@@ -178,6 +181,16 @@ impl SeenSlot {
     }
 }
 
+/// What determines a server's WAL retention, besides its persistent slots.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct WalRetention {
+    pub temporary_slots: Vec<SeenSlot>,
+    /// `max_slot_wal_keep_size` in bytes, if the user has set it. `u64::MAX` stands for -1.
+    pub user_limit: Option<u64>,
+    /// `wal_keep_size` in bytes.
+    pub keep_bytes: u64,
+}
+
 /// A change to one slot. It is applied only if the slot is still in the expected state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SlotChange {
@@ -227,6 +240,10 @@ pub struct SlotTarget {
     pub changes: Vec<SlotChange>,
     /// On a standby with logical slots: query the leader for the state of its slots.
     pub compare: Option<SlotComparison>,
+    /// Invalidate every slot that retains more than this many bytes of WAL.
+    pub wal_limit: Option<u64>,
+    /// Remove the WAL that nothing needs, without waiting for a restartpoint.
+    pub frees_wal: bool,
 }
 
 impl SlotTarget {
@@ -238,6 +255,7 @@ impl SlotTarget {
     pub fn has_same_effect(&self, other: &Self) -> bool {
         (&self.changes, &self.claim, &self.forget) == (&other.changes, &other.claim, &other.forget)
             && self.release == other.release
+            && (self.wal_limit, self.frees_wal) == (other.wal_limit, other.frees_wal)
     }
 }
 

@@ -229,6 +229,7 @@ fn standby_server() -> RunningServer {
         receiver_pid: None,
         stream_error: None,
         wal_removed: false,
+        retention: Default::default(),
         timeline: Some(Timeline(2)),
         flushed: Lsn(0),
         received: Lsn(0x100_0032),

@@ -23,7 +23,7 @@ use super::chain::consumer_slots;
 use super::memory::Copies;
 use super::versions::{CAN_ADVANCE, NATIVE_FAILOVER, major_version};
 use super::wanted::WantedSlots;
-use super::{consumer, wanted};
+use super::{budget, consumer, wanted};
 use crate::state::update::ViewUpdate;
 use crate::sync::duty::{awaits_sync_release, is_waited_for};
 use crate::{Reason, View};
@@ -314,7 +314,7 @@ fn missing(
         .iter()
         .filter_map(|(name, wanted)| match &wanted.kind {
             SlotKind::Logical(decoding)
-                if wanted.at.is_some()
+                if (wanted.at).is_some_and(|at| !budget::is_too_far_behind(view, running, at))
                     && lacks(name, decoding)
                     && !wants.is_native(name, major_version(running)) =>
             {

@@ -1,6 +1,7 @@
 //! Slot state kept between decisions: failed changes, copy attempts, and which copies are safe.
 
 use super::readiness::Readiness;
+use super::retention::{self, Growth, WalVolume};
 use alloc::borrow::ToOwned;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -144,8 +145,11 @@ pub struct SlotMemory {
     /// The standbys that have streamed from this primary.
     pub streamed: Streamed,
     pub activity: super::activity::Activity,
-    /// Slots that retain more WAL than `slot_wal_warning`.
+    /// Slots that retain more WAL than `slot_wal_warning`, or a large share of the WAL volume.
     pub holding: BTreeSet<String>,
+    /// `None` until it has been measured.
+    pub(crate) volume: Option<WalVolume>,
+    pub(super) growth: Growth,
     /// Slot positions from the leader's failsafe requests.
     pub leader_positions: Option<LeaderPositions>,
     /// WAL positions from the members' failsafe acknowledgements.
@@ -162,6 +166,12 @@ fn backoff(failures: u32) -> Duration {
 }
 
 impl SlotMemory {
+    /// Whether a slot retains so much WAL that the budget needs frequent observations.
+    pub(crate) fn nears_budget(&self, running: &RunningServer) -> bool {
+        let share = self.volume.map(|it| it.share(retention::WARNING_PERCENT));
+        share.is_some_and(|share| retention::retaining(running).any(|(_, held)| held > share))
+    }
+
     /// A change to this slot failed recently and must not be retried yet.
     pub(super) fn is_backing_off(&self, slot: &str, now: Instant) -> bool {
         self.failing
@@ -235,19 +245,19 @@ impl SlotMemory {
     /// is not reported repeatedly.
     fn check_wal_retention(&mut self, running: &RunningServer, limit: u64) {
         let before = core::mem::take(&mut self.holding);
-        let holds = |slot: &&SeenSlot| {
+        let share = self.volume.map(|it| it.share(retention::WARNING_PERCENT));
+        let limit = share.map_or(limit, |share| share.min(limit));
+        let holds = |(slot, held): &(&SeenSlot, u64)| {
             let enough = if before.contains(&slot.name) {
                 limit / 4 * 3
             } else {
                 limit
             };
-            limit > 0 && slot.held_bytes.is_some_and(|held| held > enough)
+            limit > 0 && *held > enough
         };
-        self.holding = running
-            .slots
-            .iter()
+        self.holding = retention::retaining(running)
             .filter(holds)
-            .map(|slot| slot.name.clone())
+            .map(|(slot, _)| slot.name.clone())
             .collect();
     }
 
@@ -281,6 +291,7 @@ impl SlotMemory {
         let Some(running) = running else { return false };
         self.streamed.observed(running, at);
         self.activity.observed(running, at);
+        self.growth.observed(running, at);
         self.check_wal_retention(running, settings.slots.wal_warning);
         let was_restarted = self
             .readiness

@@ -1,9 +1,10 @@
 //! Slot warnings for the operator. They are shown by the REST API and logged when they first
 //! appear.
 
+use super::retention::retaining;
 use super::versions::major_version;
 use super::wanted::WantedSlots;
-use super::{copy, unsafe_slots, wanted};
+use super::{budget, copy, outlook, unsafe_slots, wanted};
 use crate::View;
 use alloc::borrow::ToOwned;
 use alloc::vec::Vec;
@@ -25,6 +26,7 @@ pub fn notes(view: &View, now: Instant) -> Vec<SlotNote> {
             .iter()
             .flat_map(|slot| of_slot(view, running, &wants, slot)),
     );
+    notes.extend(retention(view, cluster, running));
     notes.extend(failing(view, running));
     for name in copy::awaiting_restart(view, running, &wants, now) {
         let text = err!(
@@ -47,6 +49,46 @@ fn note(slot: &str, state: &'static str, text: Error) -> SlotNote {
     }
 }
 
+fn lost(slot: &SeenSlot) -> SlotNote {
+    let text = err!(
+        "the slot is invalidated because required WAL or rows have been removed",
+        hint = "drop it with pg_drop_replication_slot(), and reinitialize its consumer"
+    );
+    note(&slot.name, "lost", text)
+}
+
+/// Warns about the slots that retain much WAL.
+fn retention(view: &View, cluster: &Cluster, running: &RunningServer) -> Vec<SlotNote> {
+    let mut notes = Vec::new();
+    for (slot, held) in retaining(running) {
+        let limit = budget::limit(view, cluster, running, slot);
+        if limit.is_some_and(|limit| held > limit) {
+            let text = err!(
+                "the slot has exceeded the WAL budget of this member, so pgherd stops retaining \
+                 WAL for it",
+                hint = "a standby or consumer that uses it on this member needs the WAL archive \
+                        or a reinitialization"
+            );
+            notes.push(note(&slot.name, "over-budget", text));
+        }
+        if view.slots.holding.contains(&slot.name) {
+            let setting = view.settings.slots.wal_warning;
+            let text = err!(
+                "the slot retains {}{}",
+                match held > setting / 4 * 3 {
+                    true => "more WAL than slot_wal_warning",
+                    false => "a large part of the disk space that WAL can use",
+                },
+                outlook::describe(view, cluster, running, slot),
+                hint = "check its standby or consumer, drop the slot if it is unused, or enlarge \
+                        the volume"
+            );
+            notes.push(note(&slot.name, "holds-wal", text));
+        }
+    }
+    notes
+}
+
 fn of_slot(
     view: &View,
     running: &RunningServer,
@@ -55,17 +97,8 @@ fn of_slot(
 ) -> Vec<SlotNote> {
     let settings = &view.settings.slots;
     let mut notes = Vec::new();
-    if let Some(held) = slot
-        .held_bytes
-        .filter(|_| view.slots.holding.contains(&slot.name))
-    {
-        let text = err!(
-            "the slot retains {held} bytes of WAL (slot_wal_warning is {})",
-            settings.wal_warning,
-            hint = "check its consumer, drop the slot if it is unused, or set \
-                    max_slot_wal_keep_size"
-        );
-        notes.push(note(&slot.name, "holds-wal", text));
+    if slot.lost && !slot.managed && !slot.synced && !wants.slots.contains_key(&slot.name) {
+        notes.push(lost(slot));
     }
     let ignored = settings.ignore.iter().any(|matcher| matcher.matches(slot));
     match wants.slots.get(&slot.name) {
@@ -84,13 +117,7 @@ fn of_slot(
             notes.push(note(&slot.name, "unknown", text));
         }
         Some(_) if wants.of_consumers.contains_key(&slot.name) => {
-            let text = err!(
-                "the slot is invalidated because required WAL or rows have been removed",
-                hint = "drop it with pg_drop_replication_slot(), and reinitialize its consumer"
-            );
-            notes.extend(
-                (slot.lost && !running.in_recovery).then(|| note(&slot.name, "lost", text)),
-            );
+            notes.extend((slot.lost && !running.in_recovery).then(|| lost(slot)));
         }
         Some(wanted) => notes.extend(of_wanted(running, slot, &wanted.kind)),
     }

@@ -114,7 +114,7 @@ pub fn needed(view: &View, cluster: &Cluster) -> BTreeSet<String> {
         ours.is_some_and(|r| {
             r.slots
                 .iter()
-                .any(|slot| !slot.physical && slot.name == *name)
+                .any(|slot| !slot.physical && !slot.lost && slot.name == *name)
         })
     };
     slots.extend(

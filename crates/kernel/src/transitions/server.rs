@@ -146,6 +146,7 @@ impl View {
     pub(super) fn disks_observed(&mut self, found: Vec<Disk>, now: Instant) {
         let timeout = self.settings.disk_stall_timeout;
         let was_stalled = self.disks.is_silent(timeout);
+        self.slots.volume = crate::slots::WalVolume::among(&found);
         self.disks.observed(found, now);
         let is_back = was_stalled && !self.disks.is_silent(timeout);
         if is_back {

@@ -1,9 +1,11 @@
 //! Reads the result of the monitoring query (`sql/queries.rs`).
 
 use crate::observe::stuck_writes::{Write, waits_of};
+use crate::settings::units;
+use crate::sql::pending_restart::FOR_RETENTION;
 use pgherd_sql_client::conninfo::host_and_port;
 use pgherd_types::postgres::{SeenSlot, WalSender};
-use pgherd_types::{Lsn, RunningServer, SyncReport, Timeline, Xid};
+use pgherd_types::{Lsn, RunningServer, SyncReport, Timeline, WalRetention, Xid};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use tokio_postgres::SimpleQueryRow;
@@ -14,6 +16,9 @@ pub(crate) fn running(row: &SimpleQueryRow) -> Option<RunningServer> {
     let is = |name: &str| text(name) == Some("t");
     let lsn = |name: &str| text(name).and_then(|t| t.parse::<Lsn>().ok());
     let version = text("version")?.parse().ok()?;
+    let (temporary, slots): (Vec<_>, Vec<_>) = objects(text("slots"))
+        .into_iter()
+        .partition(|slot| slot["temporary"] == true);
     Some(RunningServer {
         in_recovery: is("in_recovery"),
         refuses: None,
@@ -39,7 +44,8 @@ pub(crate) fn running(row: &SimpleQueryRow) -> Option<RunningServer> {
         restore_command: is("restore_command"),
         upstream: text("conninfo").and_then(host_and_port),
         forked_at: None,
-        slots: objects(text("slots")).iter().map(slot).collect(),
+        slots: slots.iter().map(slot).collect(),
+        retention: retention(&temporary, &objects(text("settings"))),
         recovery_parameters_outdated: false,
         slots_gone: BTreeSet::new(),
         sync: sync_report(row),
@@ -70,6 +76,19 @@ pub(crate) fn writes(row: &SimpleQueryRow) -> impl Iterator<Item = Write> {
 pub(crate) fn objects(json: Option<&str>) -> Vec<Value> {
     json.and_then(|text| serde_json::from_str(text).ok())
         .unwrap_or_default()
+}
+
+fn retention(temporary_slots: &[Value], settings: &[Value]) -> WalRetention {
+    let [limit, keep] = FOR_RETENTION.map(|name| settings.iter().find(|it| it["name"] == name));
+    let bytes = |setting: &Value| {
+        let bytes = units::parse(setting["now"].as_str()?, "B")?;
+        Some(if bytes < 0.0 { u64::MAX } else { bytes as u64 })
+    };
+    WalRetention {
+        temporary_slots: temporary_slots.iter().map(slot).collect(),
+        user_limit: limit.filter(|it| it["source"] != "default").and_then(bytes),
+        keep_bytes: keep.and_then(bytes).unwrap_or(0),
+    }
 }
 
 fn slot(value: &Value) -> SeenSlot {

@@ -21,6 +21,8 @@ pub(crate) struct Directives {
     /// `None` until the coordinator has decided.
     standby_feedback: Mutex<Option<StandbyFeedback>>,
     pub waited_slots: WaitedSlots,
+    /// Set while slots are being invalidated. See `operations/invalidate_slots.rs`.
+    pub slot_limit: Mutex<Option<SlotLimit>>,
     /// Replay must not wait for queries. See `operations/unblock_replay.rs`.
     pub cancels_conflicts: AtomicBool,
 }
@@ -29,6 +31,14 @@ impl Directives {
     fn standby_feedback(&self) -> MutexGuard<'_, Option<StandbyFeedback>> {
         self.standby_feedback.lock()
     }
+}
+
+/// A value for `max_slot_wal_keep_size`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SlotLimit {
+    pub bytes: u64,
+    /// The limit ends with a change of the role, because promoted copies are the user's slots.
+    pub on_primary: bool,
 }
 
 /// What the coordinator has decided about logical slots on this node and on standbys that stream

@@ -33,7 +33,8 @@ const DATA: [&str; 18] = [
 const UPGRADE_LOGS: &str = "pg_upgrade_output.d";
 /// The probe of the disk checks.
 const PROBE: &str = "pgsql_tmp.pgherd";
-const RUNTIME: [&str; 17] = [
+const RESERVE: &str = pgherd_disks::reserve::IN_DATA_DIR;
+const RUNTIME: [&str; 18] = [
     "backup_label",
     "backup_label.old",
     "backup_manifest",
@@ -41,6 +42,7 @@ const RUNTIME: [&str; 17] = [
     "lost+found",
     UPGRADE_LOGS,
     PROBE,
+    RESERVE,
     "postmaster.opts",
     "postmaster.pid",
     "postmaster.pid.pgherd",
@@ -108,7 +110,7 @@ impl Entry {
 pub(crate) fn is_server_file(path: &Path) -> bool {
     let names: Vec<_> = path.iter().map(|it| it.to_str().unwrap_or("?")).collect();
     match names.as_slice() {
-        ["pg_wal", PROBE] | ["pg_tblspc", _, PROBE] => true,
+        ["pg_wal", PROBE | RESERVE] | ["pg_tblspc", _, PROBE] => true,
         ["pg_tblspc", _, name] => is_staged(name),
         ["base", inner @ ..] => is_in_tablespace(inner),
         ["pg_tblspc", _, version, inner @ ..] => {

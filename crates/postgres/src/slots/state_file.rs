@@ -13,6 +13,14 @@ const SHORTEST: usize = 160;
 
 /// The oldest WAL that the slot needs, if this is the state of the slot of this name.
 pub fn restart_lsn(state: &[u8], name: &str) -> Result<Lsn> {
+    match retained_from(state, name)? {
+        None => bail!("it retains no WAL (it is incomplete or was invalidated)"),
+        Some(at) => Ok(at),
+    }
+}
+
+/// Like `restart_lsn`, but `None` if the slot retains no WAL.
+pub(crate) fn retained_from(state: &[u8], name: &str) -> Result<Option<Lsn>> {
     let length = number(state, 12).and_then(|length| usize::try_from(length).ok());
     let is_known_format = number(state, 0) == Some(MAGIC)
         && state.len() >= SHORTEST
@@ -26,10 +34,7 @@ pub fn restart_lsn(state: &[u8], name: &str) -> Result<Lsn> {
     let bytes: [u8; 8] = state[RESTART_LSN..RESTART_LSN + 8]
         .try_into()
         .map_err(|_| "too short".to_owned())?;
-    match u64::from_ne_bytes(bytes) {
-        0 => bail!("it retains no WAL (it is incomplete or was invalidated)"),
-        at => Ok(Lsn(at)),
-    }
+    Ok(Some(Lsn(u64::from_ne_bytes(bytes))).filter(|at| !at.is_zero()))
 }
 
 fn number(state: &[u8], at: usize) -> Option<u32> {

@@ -13,12 +13,14 @@ use std::collections::BTreeMap;
 /// files only if a restart is pending.
 const COLUMN: &str = "
   (SELECT json_agg(json_build_object('name', s.name, 'now', current_setting(s.name), 'unit', s.unit, 'type', s.vartype,
-     'default', s.boot_val, 'waits', s.pending_restart, 'file', CASE WHEN s.pending_restart THEN
+     'source', s.source, 'default', s.boot_val, 'waits', s.pending_restart, 'file', CASE WHEN s.pending_restart THEN
        (SELECT f.setting FROM pg_file_settings f WHERE lower(f.name) = lower(s.name) ORDER BY f.seqno DESC LIMIT 1) END))
      FROM pg_settings s WHERE s.pending_restart OR s.name IN ({names})) AS settings";
 
 /// PostgreSQL computes the automatic size of `wal_buffers` from these.
 const FOR_WAL_BUFFERS: [&str; 2] = ["shared_buffers", "wal_segment_size"];
+/// The WAL budget of slots depends on these.
+pub(crate) const FOR_RETENTION: [&str; 2] = ["max_slot_wal_keep_size", "wal_keep_size"];
 /// The unit of `wal_buffers`.
 const BLOCK: &str = "8kB";
 
@@ -27,7 +29,11 @@ const UNKNOWN: &str = "?";
 
 /// The column for these controlled parameters.
 pub(crate) fn column(controlled: &BTreeMap<String, String>) -> String {
-    let names = controlled.keys().map(String::as_str).chain(FOR_WAL_BUFFERS);
+    let names = controlled
+        .keys()
+        .map(String::as_str)
+        .chain(FOR_WAL_BUFFERS)
+        .chain(FOR_RETENTION);
     let names: Vec<String> = names.map(|name| format!("'{name}'")).collect();
     COLUMN.replace("{names}", &names.join(", "))
 }

@@ -55,8 +55,9 @@ pub(crate) fn column(major_version: u32) -> String {
      'active_pid', active_pid, 'restart_lsn', restart_lsn, 'database', database, 'plugin', plugin,
      'confirmed', confirmed_flush_lsn, 'xmin', xmin::text::bigint, 'catalog_xmin', catalog_xmin::text::bigint,
      'held', GREATEST(0, pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()
-       ELSE pg_current_wal_lsn() END, restart_lsn))::bigint, 'lost', {lost}{failover}))
-     FROM pg_replication_slots WHERE NOT temporary)"
+       ELSE pg_current_wal_lsn() END, restart_lsn))::bigint, 'temporary', temporary,
+     'lost', {lost}{failover}))
+     FROM pg_replication_slots)"
     )
 }
 
@@ -160,6 +161,16 @@ pub(crate) async fn advance_logical(
         .rows_unless_stalled(&query, ADVANCE_TIMEOUT)
         .await
         .map(drop)
+}
+
+/// Whether an intact slot retains more WAL than this.
+pub(crate) async fn any_retains(session: &Session, bytes: u64) -> Result<bool, SqlError> {
+    let query = format!(
+        "SELECT slot_name FROM pg_replication_slots WHERE wal_status <> 'lost'
+           AND pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()
+             ELSE pg_current_wal_lsn() END, restart_lsn) > {bytes}"
+    );
+    Ok(!session.rows(&query, STATEMENT_TIMEOUT).await?.is_empty())
 }
 
 /// The physical slots that are in use.
