@@ -11,7 +11,7 @@ use pgherd_clock::boottime;
 use super::STATUS_POLL_INTERVAL;
 use arc_swap::ArcSwap;
 use pgherd_kernel::{
-    NoCandidate, Obstacle, Received, Requirements, is_synchronous, required_slots,
+    NoCandidate, Obstacle, Received, Requirements, is_synchronous, may_become_voter, required_slots,
 };
 use pgherd_messages::cluster_requests::{Reply, RequestFailover};
 use pgherd_types::NodeStatus;
@@ -168,7 +168,12 @@ fn candidates<'a>(
     settings: &Settings,
 ) -> Result<Vec<&'a Member>, Reply> {
     let switchover = request.action == "switchover";
-    let synchronous = |name: &MemberName| !switchover || is_synchronous(settings, cluster, name);
+    let synchronous = |name: &MemberName| {
+        let is_named = request.candidate.is_some() || request.site.is_some();
+        !switchover
+            || is_synchronous(settings, cluster, name)
+            || (is_named && may_become_voter(settings, cluster, name))
+    };
     let leader = cluster.leader.as_ref().map(|leader| &leader.name);
     if request.leader.is_some() && request.leader.as_ref() != leader {
         return Err(Reply::new(412, "leader name does not match"));

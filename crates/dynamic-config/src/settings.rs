@@ -189,6 +189,13 @@ fn sync(document: &Section<'_>, before: SyncSettings) -> SyncSettings {
             .then_some(SyncMode::Quorum),
     };
     let count = |value: &Value| u32::try_from(whole(value)?).ok().filter(|count| *count > 0);
+    let spare_count = |value: &Value| match value
+        .as_i64()
+        .or_else(|| value.as_str()?.trim().parse().ok())
+    {
+        Some(-1) => Some(None),
+        _ => u32::try_from(whole(value)?).ok().map(Some),
+    };
     // Zero or less means no limit.
     let lag = |value: &Value| match value
         .as_i64()
@@ -213,6 +220,13 @@ fn sync(document: &Section<'_>, before: SyncSettings) -> SyncSettings {
             before.node_count,
             "a number of standbys",
             count,
+        ),
+        spare_count: document.read(
+            &["synchronous_spare_count"],
+            None,
+            before.spare_count,
+            "a number of standbys, or -1 for no limit",
+            spare_count,
         ),
         maximum_lag: document.read(&[key], None, before.maximum_lag, expected, lag),
         cross_site: document.read(

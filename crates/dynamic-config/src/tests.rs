@@ -589,6 +589,11 @@ fn a_standby_cluster_has_no_synchronous_mode() {
         ..SyncSettings::default()
     };
     assert_eq!(checked(sync).config.settings.sync, wanted);
+    for (value, spare_count) in [("0", Some(0)), ("\"1\"", Some(1)), ("-1", None)] {
+        let read = checked(&format!(r#"{{"synchronous_spare_count":{value}}}"#));
+        assert_eq!(read.config.settings.sync.spare_count, spare_count);
+        assert!(read.warnings.is_empty(), "{value}");
+    }
 }
 
 #[test]

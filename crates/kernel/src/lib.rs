@@ -103,6 +103,7 @@ pub use state::failsafe::{FailsafeAck, FailsafeAcks};
 pub use state::lease::{LeaderLock, LeaseView};
 pub use state::peers::PeerRound;
 pub use state::view::{Me, Unmanaged};
+pub use sync::may_become_voter;
 
 pub(crate) use decide::decide;
 pub(crate) use decision::{Action, Decision, Upkeep};

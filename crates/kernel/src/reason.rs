@@ -105,6 +105,8 @@ pub enum Reason {
     AwaitingSwitchover { me: MemberName },
     /// A switchover or manual failover is waiting for the candidate to start streaming.
     AwaitingCandidate { candidate: Option<MemberName> },
+    /// A switchover is waiting for the candidate to become a voter in the `sync` key.
+    AwaitingVoter,
     /// The leader is probing the other members for a candidate to take over.
     LookingForSuccessor,
     /// A switchover is waiting for the candidate to replay the WAL from before the request.

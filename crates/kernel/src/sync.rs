@@ -51,6 +51,7 @@ mod testing;
 mod timeline_proof;
 pub(crate) mod verification;
 mod view;
+pub(crate) mod voters;
 
 pub use eligible::{Eligible, eligible};
 pub use fencing_vote::{FencingVote, Tally, key_of_new_leader, tally};
@@ -61,3 +62,4 @@ pub use promotion::before_promotion;
 pub use race::{Ballot, Bar, Count, Peer, RaceRule, may_race, remember, votes};
 pub use ready::{ReadyMemory, StandbyRow, SyncState};
 pub use view::{Presence, SyncMember, SyncView};
+pub use voters::may_become_voter;

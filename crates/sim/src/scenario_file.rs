@@ -14,6 +14,8 @@
 //! consumers wait                 logical consumers wait for the standbys
 //! sync on                        synchronous_mode: on or quorum
 //! synchronous 2                  synchronous_node_count
+//! spare 1                        synchronous_spare_count
+//! idle                           no client writes
 //! strict                         synchronous_mode_strict
 //! seed 7
 //! bootstrap n1                   the first leader
@@ -106,6 +108,8 @@ fn command(setup: &mut Setup, line: &str) -> Option<()> {
         }
         ["strict"] => setup.settings.sync.strict = true,
         ["synchronous", n] => setup.settings.sync.node_count = number(n)? as u32,
+        ["spare", n] => setup.settings.sync.spare_count = Some(number(n)? as u32),
+        ["idle"] => setup.write_every = 3_600_000,
         ["consumers", "wait"] => *setup = setup.clone().with_waiting_consumers(),
         ["poolers"] => *setup = setup.clone().with_poolers(),
         ["rewind"] => setup.settings.rewind.use_pg_rewind = Some(true),

@@ -37,6 +37,7 @@ impl Setup {
         let sync = &mut setup.settings.sync;
         sync.mode = [SyncMode::On, SyncMode::Quorum][rng.below(2) as usize];
         sync.node_count = if rng.permille(700) { 1 } else { 2 };
+        sync.spare_count = crate::sync_settings::any_spare_count(seed);
         sync.cross_site = CrossSite::ALL[rng.below(6) as usize];
         match rng.below(6) {
             0 | 1 => (sync.cross_site, sync.strict) = (CrossSite::RemoteOnly, true),

@@ -23,8 +23,11 @@ pub fn text(sync: &SyncSettings) -> String {
         CrossSite::Any => String::new(),
         other => format!(",\"synchronous_cross_site\":\"{}\"", other.as_str()),
     };
+    let spare_count = sync.spare_count.map_or_else(String::new, |count| {
+        format!(",\"synchronous_spare_count\":{count}")
+    });
     format!(
-        ",\"synchronous_mode\":\"{mode}\",\"synchronous_mode_strict\":{strict},\"synchronous_node_count\":{count},\"maximum_lag_on_syncnode\":{lag}{cross_site}"
+        ",\"synchronous_mode\":\"{mode}\",\"synchronous_mode_strict\":{strict},\"synchronous_node_count\":{count},\"maximum_lag_on_syncnode\":{lag}{cross_site}{spare_count}"
     )
 }
 
@@ -43,6 +46,7 @@ pub fn read(text: &str) -> Option<SyncSettings> {
         mode,
         strict: value("synchronous_mode_strict") == Some("true"),
         node_count: value("synchronous_node_count")?.parse().ok()?,
+        spare_count: value("synchronous_spare_count").and_then(|text| text.parse().ok()),
         maximum_lag: value("maximum_lag_on_syncnode")?.parse().ok(),
         cross_site: value("synchronous_cross_site")
             .and_then(|text| CrossSite::parse(text.trim_matches('"')))
@@ -50,11 +54,17 @@ pub fn read(text: &str) -> Option<SyncSettings> {
     })
 }
 
-fn any_settings(rng: &mut Rng, modes: &[SyncMode]) -> SyncSettings {
+/// Has its own generator, so that it does not affect the other values of a seed.
+pub(crate) fn any_spare_count(seed: u64) -> Option<u32> {
+    [None, None, Some(0), Some(1), Some(1)][Rng::new(seed ^ 0x5BA2E).below(5) as usize]
+}
+
+fn any_settings(rng: &mut Rng, modes: &[SyncMode], spare_count: Option<u32>) -> SyncSettings {
     SyncSettings {
         mode: modes[rng.below(modes.len() as u64) as usize],
         strict: rng.permille(300),
         node_count: if rng.permille(650) { 1 } else { 2 },
+        spare_count,
         maximum_lag: rng.permille(150).then(|| rng.range(200, 20_000)),
         cross_site: CrossSite::Any,
     }
@@ -75,7 +85,7 @@ impl Setup {
     /// synchronous replication.
     pub fn synchronous(mut self, modes: &[SyncMode]) -> Self {
         let mut rng = Rng::new(self.seed ^ 0x51AC);
-        self.settings.sync = any_settings(&mut rng, modes);
+        self.settings.sync = any_settings(&mut rng, modes, any_spare_count(self.seed));
         if rng.permille(if self.settings.sync.mode == SyncMode::Quorum {
             500
         } else {
@@ -135,7 +145,7 @@ impl World {
         let modes = [SyncMode::Off, SyncMode::On, SyncMode::Quorum];
         let before = self.sync;
         while self.sync == before {
-            self.sync = any_settings(&mut self.sync_rng, &modes);
+            self.sync = any_settings(&mut self.sync_rng, &modes, before.spare_count);
         }
         let after = text(&self.sync);
         self.trace.line(self.now, || {
@@ -207,6 +217,7 @@ mod tests {
                 mode: SyncMode::Quorum,
                 strict: true,
                 node_count: 2,
+                spare_count: maximum_lag.and(Some(1)),
                 maximum_lag,
                 cross_site: CrossSite::PreferRemote,
             };

@@ -35,7 +35,7 @@ fn record_settings(values: &mut Values, settings: &Settings) {
         unread: primary_stop_timeout);
     record!(values, SlotSettings = slots; drawn: permanent, ignore, drop_unknown, wal_warning, consumers_wait, adopts;
         unread: invalidates);
-    record!(values, SyncSettings = sync; drawn: mode, strict, node_count, maximum_lag, cross_site);
+    record!(values, SyncSettings = sync; drawn: mode, strict, node_count, spare_count, maximum_lag, cross_site);
     record!(values, RewindPolicy = rewind; drawn: use_pg_rewind, replace_on_failure, replace_on_divergence);
 }
 

@@ -106,6 +106,9 @@ pub struct SyncSettings {
     /// `synchronous_node_count`: how many standbys must confirm a commit, if that many are
     /// available.
     pub node_count: u32,
+    /// `synchronous_spare_count`: how many voters mode `quorum` has beyond `node_count`. `None`
+    /// means no limit.
+    pub spare_count: Option<u32>,
     /// `maximum_lag_on_syncnode`, in bytes: standbys further behind are not chosen.
     pub maximum_lag: Option<u64>,
     /// `synchronous_cross_site`.
@@ -118,6 +121,7 @@ impl Default for SyncSettings {
             mode: SyncMode::Off,
             strict: false,
             node_count: 1,
+            spare_count: None,
             maximum_lag: None,
             cross_site: CrossSite::Any,
         }
@@ -128,6 +132,11 @@ impl SyncSettings {
     /// The requested number of synchronous standbys, at least one.
     pub fn wanted(&self) -> usize {
         self.node_count.max(1) as usize
+    }
+    /// The largest number of voters in mode `quorum`, if there is a limit.
+    pub fn voters_max(&self) -> Option<usize> {
+        let spare_count = self.spare_count.filter(|_| self.mode == SyncMode::Quorum)?;
+        Some(self.wanted().saturating_add(spare_count as usize))
     }
     /// Whether this lag is within `maximum_lag_on_syncnode`.
     pub fn allows_lag(&self, bytes: u64) -> bool {

@@ -22,6 +22,7 @@
 //! that the cluster does not switch over unexpectedly later.
 
 use super::successor_host;
+use crate::eligibility::requirements::is_synchronous;
 use crate::leader::candidates::{CandidateCriteria, CandidateSearch, find, probe_again};
 use crate::leader::sites;
 use crate::leader::step_down::begin_handover;
@@ -31,6 +32,7 @@ use crate::state::peers::{PROBE_INTERVAL, ROUND_MAX_AGE};
 use crate::state::requests::RELEASE;
 use crate::state::update::ViewUpdate;
 use crate::steps::{release_once, write_once};
+use crate::sync::voters;
 use crate::verdict::Verdict;
 use crate::{Reason, View, checkpoint};
 use core::time::Duration;
@@ -116,6 +118,13 @@ pub fn requested(
     };
     let may_wait = at < requested_after + REPLAY_TIMEOUT;
     let needs_replay = !running.in_recovery && (may_wait || !accepts_lag);
+    if at < requested_after + CONNECT_TIMEOUT && awaits_voter(view, cluster) {
+        let reason = Reason::AwaitingVoter;
+        return Some(Verdict::hold_until(
+            reason,
+            requested_after + CONNECT_TIMEOUT,
+        ));
+    }
     let wanted = CandidateCriteria::by(Some(key), position, requested_after);
     let found = find(view, cluster, &wanted, at);
     if !running.in_recovery
@@ -189,6 +198,16 @@ pub fn requested(
             })
         }
     }
+}
+
+/// Whether the requested successor is about to replace one of the limited number of voters.
+fn awaits_voter(view: &View, cluster: &Cluster) -> bool {
+    let requested = || {
+        let names = cluster.members.keys();
+        names.filter(|name| voters::is_requested(cluster, name))
+    };
+    requested().any(|name| voters::may_become_voter(&view.settings, cluster, name))
+        && !requested().any(|name| is_synchronous(&view.settings, cluster, name))
 }
 
 /// After long checkpoints the candidates are checked again, as for a new request.

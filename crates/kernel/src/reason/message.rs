@@ -628,6 +628,9 @@ impl Reason {
             Self::AwaitingCandidate { candidate: None } => {
                 err!("waiting for a candidate to start streaming before transferring leadership",)
             }
+            Self::AwaitingVoter => {
+                err!("adding the candidate to the quorum before transferring leadership")
+            }
             Self::NotStreaming { me, leader, cause } => err!(
                 "I am ({me}), a secondary of the leader ({leader}), but not receiving WAL",
                 source = cause

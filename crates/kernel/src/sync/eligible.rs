@@ -3,6 +3,7 @@
 use super::ready::{StandbyRow, SyncState};
 use super::sites;
 use super::view::{SyncMember, SyncView, may_be_chosen};
+use super::voters;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use pgherd_types::{Lsn, SyncMode, SyncName, SyncNames};
@@ -15,7 +16,7 @@ pub struct Eligible {
     /// The standbys that PostgreSQL should wait for. In mode `on`, the first
     /// `synchronous_node_count`. In mode `quorum`, all of them, except that members that cannot be
     /// promoted, or that `synchronous_cross_site` does not prefer, are added only to reach that
-    /// count.
+    /// count. `synchronous_spare_count` limits their number.
     pub picked: SyncNames,
     /// `synchronous_node_count`, or one more if that many could not be promoted.
     pub wanted: usize,
@@ -210,6 +211,7 @@ fn pick(view: &SyncView, candidates: &[Candidate<'_>]) -> (SyncNames, usize) {
             picked.push(candidate);
         }
     }
+    let mut picked = voters::limited(view, picked, |candidate| &candidate.row.name);
     // The preferred site may have only members that cannot be promoted.
     if picked.iter().all(|it| it.member.nofailover)
         && let Some(successor) = available().find(|it| !it.member.nofailover)

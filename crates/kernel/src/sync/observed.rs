@@ -3,6 +3,7 @@
 use super::eligible::eligible;
 use super::grace::{self, StandbyDeadline};
 use super::view::{Presence, SyncMember, SyncView};
+use super::voters;
 use crate::View;
 use alloc::collections::BTreeMap;
 use core::time::Duration;
@@ -173,6 +174,8 @@ impl View {
                 sync_priority: tags.sync_rank(),
                 replicate_from: source.as_ref().map(SyncName::from),
                 site: self.peers.site(name).map(Into::into),
+                is_requested: cluster.is_some_and(|cluster| voters::is_requested(cluster, name)),
+                delays_replay: doc.is_some_and(|doc| doc.delays_replay),
             };
             (sync_name, it)
         };

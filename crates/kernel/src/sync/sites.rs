@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use pgherd_types::{CrossSite, SyncName};
 
 impl SyncView {
-    fn site_of(&self, name: &SyncName) -> Option<&str> {
+    pub(super) fn site_of(&self, name: &SyncName) -> Option<&str> {
         self.members.get(name)?.site.as_deref()
     }
 

@@ -41,6 +41,10 @@ pub struct SyncMember {
     /// Tag `replicatefrom`.
     pub replicate_from: Option<SyncName>,
     pub site: Option<String>,
+    /// A switchover to this member or to its site is requested.
+    pub is_requested: bool,
+    /// Its replay is delayed or paused, so its promotion would take long.
+    pub delays_replay: bool,
 }
 
 impl Default for SyncMember {
@@ -52,6 +56,8 @@ impl Default for SyncMember {
             sync_priority: 1,
             replicate_from: None,
             site: None,
+            is_requested: false,
+            delays_replay: false,
         }
     }
 }

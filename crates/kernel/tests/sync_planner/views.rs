@@ -113,7 +113,7 @@ fn any_member() -> impl Strategy<Value = SyncMember> {
                 nofailover,
                 sync_priority,
                 replicate_from,
-                site: None,
+                ..SyncMember::default()
             },
         )
 }
@@ -122,7 +122,7 @@ prop_compose! {
     fn any_view()(
         mode in prop::sample::select(&[SyncMode::Off, SyncMode::On, SyncMode::Quorum][..]),
         (strict, reconnect_grace, no_commits_yet) in any::<(bool, bool, bool)>(),
-        node_count in prop_oneof![0..4_u32, Just(u32::MAX)],
+        (node_count, spare_count) in (prop_oneof![0..4_u32, Just(u32::MAX)], prop::option::of(0..2_u32)),
         maximum_lag in prop::option::of(prop::sample::select(&[0, 1, u64::MAX][..])),
         key in any_key(),
         in_doubt in prop::option::of(prop::option::of(4..6_i64)),
@@ -136,7 +136,7 @@ prop_compose! {
         for (names, position) in looks.into_iter().chain(names.clone().map(|names| (names, 100))) {
             ready.observe(&names, Lsn(position), &rows);
         }
-        let settings = SyncSettings { mode, strict, node_count, maximum_lag, cross_site: Default::default() };
+        let settings = SyncSettings { mode, strict, node_count, spare_count, maximum_lag, cross_site: Default::default() };
         SyncView {
             me: "p".into(),
             site: None,

@@ -29,6 +29,7 @@ fn event() -> impl Strategy<Value = Event> {
         2 => Just(Event::Arrive),
         1 => Just(Event::Forget),
         1 => (mode, any::<bool>(), 1..4_u32).prop_map(|(mode, strict, count)| Event::Settings(mode, strict, count)),
+        1 => prop::option::of(0..3_u32).prop_map(Event::SpareCount),
         1 => (who(), any::<bool>()).prop_map(|(who, nosync)| Event::NoSync(who, nosync)),
         1 => any::<bool>().prop_map(Event::ReconnectGrace),
         1 => Just(Event::Restart),

@@ -31,6 +31,7 @@ pub enum Event {
     /// PostgreSQL restarts.
     Restart,
     Settings(SyncMode, bool, u32),
+    SpareCount(Option<u32>),
     NoSync(usize, bool),
     ReconnectGrace(bool),
     /// The primary fails. Node `to` takes over if the key allows it, given the mask of reachable
@@ -141,10 +142,10 @@ impl World {
                     mode,
                     strict,
                     node_count,
-                    maximum_lag: None,
-                    cross_site: Default::default(),
+                    ..self.view.settings
                 };
             }
+            Event::SpareCount(count) => self.view.settings.spare_count = count,
             Event::NoSync(who, nosync) => self.nodes[who].nosync = nosync,
             Event::ReconnectGrace(reconnect_grace) => self.view.reconnect_grace = reconnect_grace,
             Event::Failover { to, reachable } => self.fail_over(to, reachable),
