@@ -2,6 +2,8 @@
 
 #[path = "runs/injected_bugs.rs"]
 mod injected_bugs;
+#[path = "runs/readers.rs"]
+mod readers;
 
 use pgherd_sim::checkers::exemptions::Baseline;
 use pgherd_sim::explore::{explore, run};

@@ -170,8 +170,10 @@ fn probe_voters(view: &View, now: Instant, due: &mut Due) {
                 voter: voter.clone(),
             }
         });
-        // Unreachable voters have consequences only while the DCS is unreachable too.
-        if view.dcs_lost_since.is_some() && view.early.awaits_voter_traffic(voter) {
+        // An unreachable voter is removed from a quorum, and may mean isolation in a DCS outage.
+        if (key.quorum > 0 || view.dcs_lost_since.is_some())
+            && view.early.awaits_voter_traffic(voter)
+        {
             observe_soon(view, now, due);
         }
     }

@@ -240,6 +240,15 @@ impl EarlyMemory {
         failing.get(key.quorum as usize).copied()
     }
 
+    /// The voters whose probes fail, with the first failure since their last response, and the number
+    /// of failures since their last sign of life. A voter that has never responded is ignored.
+    pub(super) fn failing_voters(&self) -> impl Iterator<Item = (SyncName, (Instant, u32))> {
+        self.voter_probes.iter().filter_map(|(name, probes)| {
+            probes.responded_at.and(probes.failing_since)?;
+            Some((name.into(), (probes.first_failure_at?, probes.failures())))
+        })
+    }
+
     /// Did the leader resign in its last response?
     pub(super) fn leader_has_resigned(&self) -> bool {
         self.probes.has_resigned()

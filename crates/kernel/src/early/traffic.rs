@@ -49,6 +49,23 @@ impl View {
             .apply(EarlyFact::Contacted { member, contact }, now);
     }
 
+    /// Passes the failed probes of voters on to the detection of unresponsive standbys, as long as
+    /// commits continue without those voters. Otherwise this primary may be the one that is isolated.
+    pub(crate) fn record_unreachable_voters(&mut self, primary: &RunningServer, at: Instant) {
+        let key = self.cluster.get().and_then(|cluster| cluster.sync.active());
+        let Some(key) = key.filter(|key| self.early.voters_unreachable_since(key).is_none()) else {
+            return;
+        };
+        let failing = self.early.failing_voters();
+        for (voter, probes) in failing.filter(|(name, _)| key.standbys.contains(name)) {
+            let senders = primary.walsenders.iter();
+            for sender in senders.filter(|it| SyncName::from(it.application_name.as_str()) == voter)
+            {
+                (self.sync.responsiveness).record_failed_probes(sender.pid, probes, at);
+            }
+        }
+    }
+
     /// Compares `state` with the previous observation, which the view must still hold.
     pub(crate) fn record_replication_traffic(&mut self, state: &PostgresState) {
         let Some(previous) = self.postgres.get() else {

@@ -7,6 +7,10 @@
 //! so that an idle primary does not write forever. Later failures are detected by
 //! `wal_sender_timeout` and the member keys.
 //!
+//! In mode `quorum` commits do not wait for a failed voter, but a failover would. A voter that the
+//! leader's probes do not reach must therefore confirm WAL within half a second, and on an idle
+//! primary that WAL is written after the first failed probe.
+//!
 //! If all standbys are lost together, the primary itself was probably isolated. When the first one
 //! responds again, the others get their full time.
 //!
@@ -25,6 +29,9 @@ const BLOCKED_COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 const UNACKNOWLEDGED_WAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A reply is forced after this long without one. By default, standbys reply every 10 s.
 const STANDBY_REPLY_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a voter may leave WAL unacknowledged once this many probes have failed.
+const UNREACHABLE_VOTER_TIMEOUT: Duration = Duration::from_millis(500);
+const FAILED_PROBES_MIN: u32 = 2;
 
 #[derive(Clone, Debug, Default)]
 pub struct Responsiveness {
@@ -43,6 +50,10 @@ struct Connection {
     reply_overdue: bool,
     /// A reply has already been forced on this connection.
     reply_forced: bool,
+    /// The standby has all WAL, but has not responded to probes since this time.
+    unreachable_since: Option<Instant>,
+    /// The last such period in which a reply was forced. A firewall may make one last forever.
+    checked_since: Option<Instant>,
 }
 
 impl Responsiveness {
@@ -71,6 +82,8 @@ impl Responsiveness {
                         .filter(|it| *it == position),
                     reply_overdue,
                     reply_forced,
+                    unreachable_since: None,
+                    checked_since: before.and_then(|before| before.checked_since),
                 },
             )
         };
@@ -118,21 +131,34 @@ impl Responsiveness {
         }
     }
 
+    /// Records that the voter behind walsender `pid` has not responded to probes since `since`, and
+    /// that `count` of them have failed since its last acknowledgement. Called after `observe`.
+    pub fn record_failed_probes(&mut self, pid: u32, (since, count): (Instant, u32), at: Instant) {
+        let Some(connection) = self.connections.get_mut(&pid) else {
+            return;
+        };
+        match connection.behind {
+            None => connection.unreachable_since = Some(since),
+            Some((position, behind_since)) => {
+                if count >= FAILED_PROBES_MIN && at >= behind_since + UNREACHABLE_VOTER_TIMEOUT {
+                    connection.lost_at = Some(position);
+                }
+            }
+        }
+    }
+
     /// Is the reply of any synchronous standby overdue?
     pub fn has_overdue_reply(&self) -> bool {
-        self.connections
-            .values()
-            .any(|connection| connection.reply_overdue)
+        self.connections.values().any(|connection| {
+            connection.reply_overdue || connection.unreachable_since > connection.checked_since
+        })
     }
 
     /// Records that WAL was written to force the overdue replies.
     pub fn reply_forced(&mut self) {
-        for connection in self
-            .connections
-            .values_mut()
-            .filter(|connection| connection.reply_overdue)
-        {
-            (connection.reply_overdue, connection.reply_forced) = (false, true);
+        for connection in self.connections.values_mut() {
+            connection.reply_forced |= core::mem::take(&mut connection.reply_overdue);
+            connection.checked_since = connection.checked_since.max(connection.unreachable_since);
         }
     }
 
@@ -232,6 +258,25 @@ mod tests {
             (false, false),
             "the standby makes progress"
         );
+    }
+
+    #[test]
+    fn an_unreachable_voter_is_lost_only_if_it_leaves_wal_unacknowledged() {
+        let mut tracker = Responsiveness::default();
+        let mut observe = |standby, failed_probes, s| {
+            let primary = primary(standby, 0);
+            tracker.observe(&primary, at(s));
+            tracker.record_failed_probes(7, (at(10), failed_probes), at(s));
+            let is_overdue = tracker.has_overdue_reply();
+            tracker.reply_forced();
+            let is_unresponsive = tracker.is_unresponsive(&primary.walsenders[0], None, at(s));
+            (is_overdue, is_unresponsive)
+        };
+        assert_eq!(observe(1000, 1, 10), (true, false));
+        assert_eq!(observe(1000, 9, 15), (false, false), "it has replied");
+        assert_eq!(observe(900, 9, 16), (false, false), "WAL was just written");
+        assert_eq!(observe(900, 1, 17), (false, false));
+        assert_eq!(observe(900, 2, 18), (false, true));
     }
 
     #[test]

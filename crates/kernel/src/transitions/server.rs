@@ -59,6 +59,7 @@ impl View {
         self.unreplicated
             .observed(&state, self.sync.commits_wait_since());
         if let Some(running) = state.running() {
+            self.record_unreachable_voters(running, at);
             self.sync.record_progress(running, &self.settings.sync, at);
             self.record_unresponsive_standbys(running, at);
             self.record_cascade_sources(running, at);
