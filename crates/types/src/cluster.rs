@@ -281,6 +281,10 @@ impl Cluster {
     pub fn manual(&self) -> Option<&FailoverKey> {
         self.failover.as_ref().filter(|key| key.asks())
     }
+    /// The ancestors of the leader's timeline.
+    pub fn history_of<'c>(&'c self, leader: &'c Member) -> Option<&'c [HistoryRow]> {
+        leader.doc.history.as_deref().or(self.history.as_deref())
+    }
     /// The highest timeline the cluster is known to have used: from `history`, reservations and
     /// restores.
     pub fn latest_timeline(&self) -> Option<Timeline> {

@@ -1,7 +1,7 @@
 //! Cluster members, as described by their member keys.
 
 use crate::{
-    BackupReport, CheckpointProgress, CopyProgress, Error, LeaseId, Lsn, MemberPoolers,
+    BackupReport, CheckpointProgress, CopyProgress, Error, HistoryRow, LeaseId, Lsn, MemberPoolers,
     MemberProgress, ScheduledRestart, ServerPhase, StandbyLag, Tags, Timeline, Upstream, kept_name,
 };
 use derive_more::Display;
@@ -132,6 +132,9 @@ pub struct MemberDoc {
     /// `streaming` or `in archive recovery`.
     pub replication_state: Option<String>,
     pub timeline: Option<Timeline>,
+    /// pgherd extension, on a primary that could not write the `history` key: the newest rows of the
+    /// history of `timeline`, with only their timelines and positions.
+    pub history: Option<Vec<HistoryRow>>,
     pub pending_restart: bool,
     /// The parameters that require the restart: name, current value, new value.
     pub pending_restart_reason: Vec<(String, String, String)>,

@@ -67,3 +67,16 @@ pub struct HistoryRow {
     /// The leader that began the next timeline, if known.
     pub new_leader: Option<String>,
 }
+
+impl HistoryRow {
+    /// A row without reason, time and leader.
+    pub fn of_switch(timeline: Timeline, switch_lsn: Lsn) -> Self {
+        Self {
+            timeline,
+            switch_lsn,
+            reason: String::new(),
+            at: None,
+            new_leader: None,
+        }
+    }
+}

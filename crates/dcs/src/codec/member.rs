@@ -3,7 +3,7 @@
 use super::manual::{encode_scheduled_restart, scheduled_restart};
 use super::{Faults, TEXT_LIMIT_BYTES, json as parse, older_fields, unsigned_integer};
 use pgherd_types::{
-    Condition, Error, Lsn, MemberDoc, MemberPoolers, Role, Stall, Tags, Timeline, err,
+    Condition, Error, HistoryRow, Lsn, MemberDoc, MemberPoolers, Role, Stall, Tags, Timeline, err,
 };
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -93,6 +93,7 @@ impl Fields<'_> {
 
 fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
     let is_true = |name: &str| document.get(name) == Some(&Value::Bool(true));
+    let (own_timeline, history) = own_history(document).unzip();
     MemberDoc {
         conn_url: document.text("conn_url", faults),
         api_url: document.text("api_url", faults),
@@ -107,7 +108,8 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
         receive_lsn: document.lsn("receive_lsn", faults),
         replay_lsn: document.lsn("replay_lsn", faults),
         replication_state: document.text("replication_state", faults),
-        timeline: timeline(document, faults),
+        timeline: own_timeline.or(timeline(document, faults)),
+        history,
         pending_restart: is_true("pending_restart"),
         pending_restart_reason: pending_reasons(document.get("pending_restart_reason")),
         scheduled_restart: document
@@ -165,6 +167,15 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
         operation: document.or_default("pgherd_operation"),
         backup: document.or_default("pgherd_backup"),
     }
+}
+
+/// `[timeline, [[timeline, position], ...]]`. It replaces the field `timeline`, from which older
+/// agents would conclude that the `history` key is up to date.
+fn own_history(document: &Fields<'_>) -> Option<(Timeline, Vec<HistoryRow>)> {
+    let field: Option<(Timeline, Vec<(Timeline, Lsn)>)> = document.or_default("pgherd_history");
+    let (timeline, switches) = field?;
+    let row = |(ended, position)| HistoryRow::of_switch(ended, position);
+    Some((timeline, switches.into_iter().map(row).collect()))
 }
 
 /// Not validated, because an invalid fingerprint matches no certificate.
@@ -275,7 +286,16 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
     put("receive_lsn", position(doc.receive_lsn));
     put("replay_lsn", position(doc.replay_lsn));
     put("replication_state", json!(doc.replication_state));
-    put("timeline", json!(doc.timeline));
+    match &doc.history {
+        None => put("timeline", json!(doc.timeline)),
+        Some(rows) => {
+            let switches = rows.iter().map(|row| (row.timeline, row.switch_lsn));
+            put(
+                "pgherd_history",
+                json!([doc.timeline, Vec::from_iter(switches)]),
+            );
+        }
+    }
     put(
         "scheduled_restart",
         json!(doc.scheduled_restart.as_ref().map(encode_scheduled_restart)),

@@ -35,6 +35,7 @@ fn text(bytes: Vec<u8>) -> String {
 
 fn full_member() -> MemberDoc {
     MemberDoc {
+        history: None,
         reads_records: false,
         backup: None,
         consumer_slots: None,
@@ -670,4 +671,19 @@ fn only_the_last_conditions_are_dropped_from_a_full_member_key() {
         written["pgherd_conditions"],
         serde_json::json!(doc.conditions[..3])
     );
+}
+
+#[test]
+fn a_member_with_its_own_history_hides_its_timeline_from_older_agents() {
+    let doc = MemberDoc {
+        history: Some(vec![HistoryRow::of_switch(Timeline(2), Lsn(100))]),
+        ..full_member()
+    };
+    let value = text(encode_member(&doc));
+    assert!(
+        value.contains(r#""pgherd_history":[3,[[2,100]]]"#),
+        "{value}"
+    );
+    assert!(!value.contains(r#""timeline""#), "{value}");
+    assert_eq!(clean("members/a", &value).doc_of(&"a".into()), Some(&doc));
 }

@@ -173,7 +173,7 @@ fn compare_history(
             _ => Lineage::Current,
         };
     }
-    let Some(rows) = &cluster.history else {
+    let Some(rows) = cluster.history_of(leader) else {
         return Lineage::Unknown("the leader has not written its history yet");
     };
     let recovery = cluster.origin(TimelineCause::StoreRecovery);
@@ -228,7 +228,11 @@ pub fn from_source(running: &RunningServer) -> Option<Diverged> {
 /// The rewind policy applies to the tail of a timeline that the leader continued, and to a timeline
 /// without acknowledged commits. Any other holds all the commits of another primary's term.
 pub fn is_covered_by_policy(cluster: &Cluster, found: &Diverged) -> bool {
-    let mut ancestors = cluster.history.iter().flatten();
+    let rows = match cluster.leader_member() {
+        Some(leader) => cluster.history_of(leader),
+        None => cluster.history.as_deref(),
+    };
+    let mut ancestors = rows.into_iter().flatten();
     ancestors.any(|row| row.timeline == found.timeline)
         || cluster.status.abandoned_timelines.contains(&found.timeline)
 }

@@ -247,6 +247,22 @@ mod tests {
         )
     }
 
+    #[test]
+    fn the_history_in_the_leaders_member_key_takes_precedence() {
+        let substituted = |end| {
+            may_rewind(former_primary(1000, Some(end))).with_cluster(|cluster| {
+                let leader = cluster.members.get_mut(&"b".into()).unwrap();
+                leader.doc.history = cluster.history.replace(Vec::new());
+            })
+        };
+        check(
+            substituted(1000),
+            "Start StartReplica",
+            "StartingAsSecondary",
+        );
+        check(substituted(1001), "Start Rewind", "Rewinding");
+    }
+
     fn may_rewind(case: Case) -> Case {
         case.with_view(|v| v.settings.rewind.use_pg_rewind = Some(true))
     }

@@ -4,8 +4,22 @@ use crate::View;
 use alloc::{string::ToString, vec::Vec};
 use pgherd_types::{Cluster, HistoryRow, RunningServer, Timeline};
 
-/// The DCS may have refused the key for its size. A former primary cannot rejoin until it is written.
+/// The DCS may have refused the key for its size. This many rows also fit into the member key.
 const ROWS_AFTER_REFUSAL: usize = 100;
+
+/// The rows that a primary publishes in its member key while it cannot write the `history` key. A
+/// former primary needs them to rejoin.
+pub fn substitute(view: &View, running: &RunningServer) -> Option<Vec<HistoryRow>> {
+    if running.in_recovery || !view.requests.history_write_failed {
+        return None;
+    }
+    let rows = owed(view, view.cluster.get()?, running)?;
+    let newest = rows
+        .iter()
+        .skip(rows.len().saturating_sub(ROWS_AFTER_REFUSAL));
+    let switches = newest.map(|row| HistoryRow::of_switch(row.timeline, row.switch_lsn));
+    Some(switches.collect())
+}
 
 /// The rows to write, if the key is out of date. The writer fills in the time of the newest row.
 pub fn owed(view: &View, cluster: &Cluster, running: &RunningServer) -> Option<Vec<HistoryRow>> {
@@ -90,5 +104,26 @@ mod tests {
             owed(&view, &Cluster::default(), &running).unwrap(),
             all[200..]
         );
+    }
+
+    #[test]
+    fn after_any_failed_write_the_member_key_has_the_history() {
+        use pgherd_types::{DcsError, DcsWrite, Lsn};
+        let rows = vec![HistoryRow::of_switch(Timeline(1), Lsn(500))];
+        let running = RunningServer {
+            timeline: Some(Timeline(2)),
+            history: rows.clone(),
+            ..crate::testing::server(false)
+        };
+        for cause in [DcsError::Denied, DcsError::OutcomeUnknown] {
+            let (mut view, now) = crate::testing::primary().build();
+            assert_eq!(substitute(&view, &running), None);
+            let write = DcsWrite::History(rows.clone());
+            view.apply(
+                crate::Observation::WriteRefused(write, cause("no".into())),
+                now,
+            );
+            assert_eq!(substitute(&view, &running).as_ref(), Some(&rows));
+        }
     }
 }

@@ -19,7 +19,7 @@ const SYNC_AT_STARTUP_VERSIONS: [u32; 5] = [130_021, 140_018, 150_013, 160_009, 
 
 /// Other members detect divergence from the timeline in the leader's member key and from the
 /// `history` key, which does not identify its writer. A new primary therefore publishes its
-/// timeline only once `history` is up to date.
+/// timeline only once `history` is up to date, or together with a substitute for that key.
 fn history_is_current(view: &View, running: &RunningServer) -> bool {
     running.in_recovery
         || view
@@ -35,6 +35,7 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
     // While the end of the WAL is unknown, other members would rely on the replay position instead.
     let standby = serving.filter(|r| r.in_recovery && r.position().is_some());
     let position = |lsn: pgherd_types::Lsn| (!lsn.is_zero()).then_some(lsn);
+    let history = serving.and_then(|server| history::substitute(view, server));
     Some(MemberDoc {
         conn_url: Some(view.me.conn_url.clone()),
         api_url: Some(view.me.api_url.clone()),
@@ -56,8 +57,9 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
             .and_then(|r| r.replication_state())
             .map(str::to_owned),
         timeline: serving
-            .filter(|r| history_is_current(view, r))
+            .filter(|r| history.is_some() || history_is_current(view, r))
             .and_then(|r| r.timeline),
+        history,
         pending_restart: running.is_some_and(|r| r.pending_restart),
         pending_restart_reason: running
             .map(|r| r.pending_restart_reason.clone())

@@ -122,6 +122,8 @@ pub struct TrackedRequests {
     pub has_written_member_key: bool,
     /// The DCS has refused a write of the `history` key.
     pub history_was_refused: bool,
+    /// A write of that key has failed in any way. A rejecting proxy or webhook is not a refusal.
+    pub history_write_failed: bool,
     /// The last operation ID assigned.
     pub last_operation: u64,
     /// The last round number assigned.

@@ -304,6 +304,7 @@ impl View {
     pub(super) fn write_refused(&mut self, write: &DcsWrite, cause: &DcsError, now: Instant) {
         self.requests.write_completed(write, now, false);
         self.requests.note_outcome(write.key(), Some(cause), now);
+        self.requests.history_write_failed |= matches!(write, DcsWrite::History(_));
         self.requests.history_was_refused |=
             matches!((write, cause), (DcsWrite::History(_), DcsError::Denied(_)));
         // The conflicting reservation may be for the same ID, so a read would not reveal it.
