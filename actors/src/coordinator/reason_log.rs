@@ -129,6 +129,7 @@ pub(super) fn severity(reason: &Reason) -> log::Level {
         | Reason::NotInFailsafeTopology
         | Reason::AddressChanged { .. }
         | Reason::RestoreWouldLoseCommits
+        | Reason::ReplicationLimitReached { .. }
         | Reason::QuorumNotReached { .. }
         | Reason::LagTooLarge { .. }
         | Reason::ReplicationSuspended { .. }

@@ -439,6 +439,12 @@ pub enum Reason {
     /// This node has no data and waits for a leader instead of restoring a backup, because the
     /// `sync` key lists it and the backup may lack commits that it has acknowledged.
     RestoreWouldLoseCommits,
+    /// This node has no data and does not join, because `max_wal_senders` or
+    /// `max_replication_slots` is too low for another member.
+    ReplicationLimitReached {
+        needed: pgherd_types::ReplicationLimits,
+        available: pgherd_types::ReplicationLimits,
+    },
     /// This node is writing the system ID of its existing data directory to the missing
     /// `initialize` key.
     AdoptingData,

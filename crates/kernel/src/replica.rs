@@ -2,6 +2,7 @@
 
 pub mod blocked_replay;
 pub mod bootstrap;
+mod capacity;
 pub mod dcs_unreachable;
 pub mod diverged;
 pub mod follow;

@@ -99,6 +99,7 @@ pub fn server(in_recovery: bool) -> RunningServer {
         pending_restart_reason: vec![],
         replay_stall: None,
         is_broken: false,
+        replication_limits: None,
         delays_replay: false,
     }
 }

@@ -375,6 +375,7 @@ fn running() -> impl Strategy<Value = RunningServer> {
                     pending_restart_reason: Vec::new(),
                     replay_stall: None,
                     is_broken: false,
+                    replication_limits: None,
                     delays_replay: false,
                 }
             },
@@ -993,6 +994,7 @@ fn primary_on_timeline_3(row: HistoryRow) -> PostgresState {
         pending_restart_reason: Vec::new(),
         replay_stall: None,
         is_broken: false,
+        replication_limits: None,
         delays_replay: false,
     };
     let now = at(BEGIN_MS);

@@ -347,6 +347,7 @@ impl Observer {
         running.sync.local_commits = local_commits::of_running(&session).await?;
         let settings = objects(row.get("settings"));
         running.pending_restart_reason = pending_restart::reasons(&settings, &controlled);
+        running.replication_limits = replication_limits(&settings);
         running.pending_restart = !running.pending_restart_reason.is_empty();
         running.refuses_restart = match server.refuses_next_start() {
             None => start_limits::refusal(&session, &running).await,
@@ -717,4 +718,16 @@ async fn standby_timeline(
             by_files().await
         }
     }
+}
+
+/// The values in effect, which differ from the configured ones until a restart.
+fn replication_limits(settings: &[Value]) -> Option<pgherd_types::ReplicationLimits> {
+    let current = |name: &str| {
+        let setting = settings.iter().find(|setting| setting["name"] == name)?;
+        setting["now"].as_str()?.parse().ok()
+    };
+    Some(pgherd_types::ReplicationLimits {
+        senders: current("max_wal_senders")?,
+        slots: current("max_replication_slots")?,
+    })
 }

@@ -431,6 +431,7 @@ impl Postgres {
             pending_restart_reason: pending.map(change).into_iter().collect(),
             replay_stall: None,
             is_broken: self.is_broken,
+            replication_limits: None,
             delays_replay: false,
         }
     }

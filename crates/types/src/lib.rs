@@ -84,7 +84,7 @@ pub use manual::{
     FailoverKey, HandoverKind, NodeRequest, NodeRequestResult, RequestId, RestartFilter,
     RestartRequest, Schedule, ScheduledRestart,
 };
-pub use member::{Member, MemberDoc, MemberName, Role};
+pub use member::{Member, MemberDoc, MemberName, ReplicationLimits, Role};
 pub use member_change::{MemberAction, MemberChange};
 pub use member_record::{MemberRecord, MemberRecords, RecordedState};
 pub use network::SlowNetwork;

@@ -105,6 +105,13 @@ impl Role {
     }
 }
 
+/// The values of `max_wal_senders` and `max_replication_slots`.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ReplicationLimits {
+    pub senders: usize,
+    pub slots: usize,
+}
+
 /// The status that a member publishes: the value of `members/<name>`.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct MemberDoc {
@@ -220,6 +227,8 @@ pub struct MemberDoc {
     /// pgherd extension, on the leader: the members whose cascading standbys should stream from the
     /// leader instead, because its WAL does not reach those members.
     pub bypassed_sources: BTreeSet<MemberName>,
+    /// pgherd extension: the limits with which PostgreSQL is running.
+    pub replication_limits: Option<ReplicationLimits>,
     /// pgherd extension: the agent takes part in cluster operations.
     pub runs_operations: bool,
     /// The agent supports member records and the rotation of secrets.
@@ -249,6 +258,11 @@ impl MemberDoc {
             ServerPhase::Crashed,
         ];
         down.iter().any(|phase| self.state == phase.as_str())
+    }
+
+    /// Whether the member has no data and is not cloning any.
+    pub fn waits_to_join(&self) -> bool {
+        self.role == Some(Role::Uninitialized) && self.is_down()
     }
 
     pub fn is_streaming(&self) -> bool {

@@ -2,7 +2,8 @@
 
 pub use crate::slot::SeenSlot;
 use crate::{
-    Error, HistoryRow, Instant, LocalCommits, Lsn, Now, Progress, Timeline, WalPadding, WallTime,
+    Error, HistoryRow, Instant, LocalCommits, Lsn, Now, Progress, ReplicationLimits, Timeline,
+    WalPadding, WallTime,
 };
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
@@ -227,6 +228,7 @@ pub struct RunningServer {
     pub retention: crate::WalRetention,
     /// Slots that the agent recorded as managed ([`SeenSlot::managed`]) and that no longer exist.
     pub slots_gone: BTreeSet<String>,
+    pub replication_limits: Option<ReplicationLimits>,
     /// Standby connections.
     pub walsenders: Vec<WalSender>,
     /// The standbys that commits wait for.

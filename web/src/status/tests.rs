@@ -255,6 +255,7 @@ fn standby_server() -> RunningServer {
         history: Default::default(),
         replay_stall: None,
         is_broken: false,
+        replication_limits: None,
         delays_replay: false,
     }
 }

@@ -162,6 +162,7 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
         checkpoint: document.or_default("pgherd_checkpoint"),
         standbys: document.or_default("pgherd_standbys"),
         bypassed_sources: document.or_default("pgherd_bypassed_sources"),
+        replication_limits: document.or_default("pgherd_replication_limits"),
         runs_operations: is_true("pgherd_runs_operations"),
         reads_records: is_true("pgherd_reads_records"),
         operation: document.or_default("pgherd_operation"),
@@ -341,6 +342,7 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
         "pgherd_bypassed_sources",
         unless_empty(json!(doc.bypassed_sources)),
     );
+    put("pgherd_replication_limits", json!(doc.replication_limits));
     put("pgherd_poolers", json!(doc.poolers));
     put("pgherd_runs_operations", flag(doc.runs_operations));
     put("pgherd_reads_records", flag(doc.reads_records));

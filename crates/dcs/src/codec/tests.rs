@@ -36,6 +36,7 @@ fn text(bytes: Vec<u8>) -> String {
 fn full_member() -> MemberDoc {
     MemberDoc {
         history: None,
+        replication_limits: None,
         reads_records: false,
         backup: None,
         consumer_slots: None,

@@ -189,9 +189,12 @@ fn rolling_restart(
     if settings.pause {
         bail!("maintenance mode is on", hint = "run pgherd resume first");
     }
+    // A member that was refused for lack of WAL senders or slots is waiting for this restart.
+    let takes_part = |member: &&Member| !(member.doc.waits_to_join() && member.doc.tags.nostream);
     if let Some(member) = cluster
         .members
         .values()
+        .filter(takes_part)
         .find(|it| it.doc.state != ServerPhase::Running.as_str())
     {
         bail!(
@@ -218,7 +221,8 @@ fn rolling_restart(
         member: member.name.clone(),
         switches_over,
     };
-    let standbys = restart_order::standbys(cluster, leader);
+    let mut standbys = restart_order::standbys(cluster, leader);
+    standbys.retain(takes_part);
     let standby_steps = || standbys.iter().map(|it| step(it, true));
     let has_successor = standbys.iter().any(|it| it.doc.tags.allows_promotion());
     let mut steps: Vec<_> = standby_steps().filter(|_| raises || !lowers).collect();

@@ -761,6 +761,20 @@ impl Reason {
                 ..
             } => err!("trying to bootstrap from replica '{from}'"),
             Self::Restoring => err!("trying to bootstrap (without leader)"),
+            Self::ReplicationLimitReached { needed, available } => err!(
+                "not joining the cluster: another member needs max_wal_senders = {} and \
+                 max_replication_slots = {}, but the members run with {} and {}",
+                needed.senders,
+                needed.slots,
+                available.senders,
+                available.slots
+            )
+            .with_hint(format!(
+                "run pgherd edit-config -p max_wal_senders={} -p max_replication_slots={}, and \
+                 then pgherd restart --rolling --pending",
+                available.senders.max(2 * needed.senders),
+                available.slots.max(2 * needed.slots)
+            )),
             Self::RestoreWouldLoseCommits => err!(
                 "not restoring a backup: the sync key lists this member, and the backup may lack \
                  commits that it has acknowledged; waiting for a leader",

@@ -1,6 +1,7 @@
 //! The data directory is empty or not registered in the DCS: clone a member, bootstrap a new
 //! cluster, or wait.
 
+use crate::replica::capacity;
 use crate::replica::source::{Source, is_in_sync_key};
 use crate::steps::{await_retry, release_once, start_unless_failing, write_once};
 use crate::verdict::Verdict;
@@ -14,6 +15,9 @@ pub fn empty(view: &View, cluster: &Cluster, now: Instant) -> Verdict {
     }
     if view.dcs_lost_since.is_some() {
         return Verdict::hold(Reason::DcsNotAccessible);
+    }
+    if let Some(refusal) = capacity::refusal(view, cluster) {
+        return Verdict::hold(refusal);
     }
     match (&cluster.leader, &cluster.initialize) {
         (Some(leader), _) if leader.lease.is_none() => {

@@ -47,6 +47,11 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         pgherd: Some(PRODUCT_VERSION.to_owned()),
         tags: if begins_to_copy(view, &verdict.role) {
             never_synchronous(&view.me.tags)
+        } else if matches!(
+            verdict.reason,
+            crate::Reason::ReplicationLimitReached { .. }
+        ) {
+            without_slot(view.me.tags.clone())
         } else {
             tags(view)
         },
@@ -60,6 +65,7 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
             .filter(|r| history.is_some() || history_is_current(view, r))
             .and_then(|r| r.timeline),
         history,
+        replication_limits: running.and_then(|server| server.replication_limits),
         pending_restart: running.is_some_and(|r| r.pending_restart),
         pending_restart_reason: running
             .map(|r| r.pending_restart_reason.clone())
@@ -178,6 +184,14 @@ fn begins_to_copy(view: &View, role: &Action) -> bool {
         }
     );
     view.settings.sync_mode() != SyncMode::Off && copies
+}
+
+/// The other members keep no slot, and so no WAL, for a member with the tag `nostream`.
+fn without_slot(mut tags: Tags) -> Tags {
+    tags.shown.retain(|(name, _)| name != "nostream");
+    tags.shown.push(("nostream".to_owned(), "true".to_owned()));
+    tags.nostream = true;
+    tags
 }
 
 fn never_synchronous(tags: &Tags) -> Tags {

@@ -93,6 +93,7 @@ fn trouble(view: &View, reason: &Reason) -> Option<Error> {
         | Reason::WalLost { .. }
         | Reason::DcsRolledBack { .. }
         | Reason::RestoreWouldLoseCommits
+        | Reason::ReplicationLimitReached { .. }
         | Reason::InitializeIsGarbage => Some(message_about(view, &view.me.name, reason)),
         _ => None,
     }

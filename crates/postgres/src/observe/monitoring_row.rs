@@ -56,6 +56,7 @@ pub(crate) fn running(row: &SimpleQueryRow) -> Option<RunningServer> {
         pending_restart_reason: Vec::new(),
         replay_stall: None,
         is_broken: false,
+        replication_limits: None,
     })
 }
 
