@@ -84,6 +84,7 @@ bootstrap:
     # synchronous_mode: off      # on: commits wait for specific standbys; quorum: for any N
     # synchronous_mode_strict: false       # true: block commits without a synchronous standby
     # synchronous_node_count: 1  # number of standbys that must confirm a commit
+    # synchronous_spare_count: -1  # further standbys in the quorum; -1: all
     # early_failover: true       # in synchronous modes, fail over before the lease expires
     # early_failover_timeout: 0  # seconds the leader may be unresponsive first; 0: about 1.5
     # maximum_lag_on_syncnode: -1          # maximum lag of a synchronous standby; -1: unlimited
