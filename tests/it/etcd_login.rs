@@ -1,6 +1,7 @@
 //! etcd with authentication.
 
 use crate::log_messages;
+use crate::scenario::*;
 use crate::support::*;
 use pgherd_testkit::node::Node;
 use rustix::process::Signal;
@@ -58,4 +59,31 @@ fn a_wrong_password_fails_the_startup_and_a_changed_one_is_reloaded() {
     await_renewal(&cluster.nodes[0]);
     cluster.await_acks(&writer, 10);
     assert_undisturbed(&writer.stop());
+}
+
+#[test]
+fn a_former_primary_rejoins_while_the_history_key_is_refused() {
+    let mut cluster = Cluster::prepare(2, long_lease());
+    cluster.etcd[0].enable_auth("root's", &[("agent", "xright", "/other/")]);
+    let grant = |cluster: &Cluster, access: &str, from: &str, to: &str| {
+        let (from, to) = (format!("/service/test{from}"), format!("/service/test{to}"));
+        cluster.etcd[0].ctl(&["role", "grant-permission", "agent", access, &from, &to]);
+    };
+    grant(&cluster, "read", "/", "0");
+    grant(&cluster, "write", "/", "/history");
+    grant(&cluster, "write", "/i", "0");
+    for node in &cluster.nodes {
+        set_etcd_password(node, "right");
+    }
+    start_with_ledger(&mut cluster);
+    let request = serde_json::json!({"leader": "pg1", "candidate": "pg2"});
+    assert_eq!(switch_over(&cluster, 0, &request), switched_over_to("pg2"));
+    cluster.await_streaming(0);
+    let history = || cluster.nodes[0].get("/history").map(|it| it.json());
+    assert_eq!(history(), Some(serde_json::json!([])));
+
+    grant(&cluster, "write", "/history", "/i");
+    eventually(PATIENCE, "the leader writes the key", || {
+        (history()?[0][0] == 1).then_some(())
+    });
 }

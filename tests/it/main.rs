@@ -55,6 +55,7 @@ mod pgbouncer;
 mod postmaster_death;
 mod process_rules;
 mod query;
+mod readers;
 mod recovery;
 mod replica_methods;
 mod rest;
