@@ -73,7 +73,7 @@ CONFLICTS = {
 def bootstrap_for_reports(cluster: BusyCluster, delay: str = "-1", **dynamic: object) -> Node:
     """Like `bootstrap`, with the databases `reports` and `unrelated`. `delay` is max_standby_streaming_delay."""
     # Autovacuum would cause other conflicts than the one under test.
-    parameters = {"max_standby_streaming_delay": delay, "autovacuum": "off", "log_recovery_conflict_waits": "on"}
+    parameters = {"max_standby_streaming_delay": delay, "hot_standby_feedback": "off", "autovacuum": "off", "log_recovery_conflict_waits": "on"}
     cluster.dynamic["postgresql"]["parameters"] |= parameters
     primary = cluster.bootstrap(**dynamic)
     primary.query("CREATE DATABASE reports")

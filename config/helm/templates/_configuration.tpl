@@ -16,7 +16,7 @@ min_wal_size: {{ div $wal 8 | max 80 }}MB
 {{- end }}
 
 {{- define "pgherd.parameters" -}}
-{{- $defaults := dict "password_encryption" "scram-sha-256" "restart_after_crash" "off" "cron.use_background_workers" "on" }}
+{{- $defaults := dict "password_encryption" "scram-sha-256" "restart_after_crash" "off" "cron.use_background_workers" "on" "hot_standby_feedback" "on" }}
 {{- range $name, $value := .Values.parameters }}
 {{- if not (kindIs "invalid" $value) }}{{ $_ := set $defaults $name $value }}{{ end }}
 {{- end }}

@@ -19,6 +19,9 @@ data:
         # The primary stays writable while the API server is unavailable.
         failsafe_mode: true
         failover_consumer_slots: true
+        manage_synchronized_standby_slots: true
+        invalidate_lagging_slots: true
+        synchronous_spare_count: 1
         analyze_after_promotion: true
         max_timelines_history: 1000
         postgresql:

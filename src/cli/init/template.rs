@@ -15,10 +15,16 @@ const MANAGED_TLS: &str =
     "  managed_tls: true              # HTTPS with the CA of `pgherd tls ca`\n";
 
 /// Enabled in a new cluster, unless the source of its backup has a value.
-const DEFAULT_PARAMETERS: [(&str, &str); 1] = [(
-    "cron.use_background_workers",
-    "if pg_cron is installed, its jobs need no password",
-)];
+const DEFAULT_PARAMETERS: [(&str, &str); 2] = [
+    (
+        "cron.use_background_workers",
+        "if pg_cron is installed, its jobs need no password",
+    ),
+    (
+        "hot_standby_feedback",
+        "a vacuum on the primary cancels no query on a standby",
+    ),
+];
 
 /// A witness verifies the other machines, but does not get the key of their CA.
 pub fn witness(plan: &Plan, machine: &Machine, store_dir: &Path) -> String {
@@ -151,6 +157,9 @@ fn bootstrap(plan: &Plan, machine: &Machine, pg_hba: &str) -> String {
 bootstrap:
   dcs:{replication}{timeouts}{cross_site}
     failover_consumer_slots: true   # logical slots survive a leader change; replicas may restart once
+    manage_synchronized_standby_slots: true   # logical consumers never get ahead of a successor
+    invalidate_lagging_slots: true  # a stopped consumer loses its slot before it fills the volume
+    synchronous_spare_count: 1      # further replicas do not make a failover less likely
     analyze_after_promotion: true   # restore autovacuum's counters after a leader change
     max_timelines_history: 1000     # limits the size of the history key
     postgresql:
