@@ -309,6 +309,11 @@ fn rows() -> Vec<Row> {
         vec![json!("remote"), json!([]), json!(true)],
     ));
     rows.push((
+        "synchronous_spare_count",
+        vec![json!(5), json!("5")],
+        vec![json!("many"), json!([]), json!(true)],
+    ));
+    rows.push((
         "maximum_lag_on_syncnode",
         vec![json!(5), json!("5")],
         vec![json!("much"), json!([]), json!(true)],
