@@ -1,4 +1,4 @@
-"""A consumer or a member stops for good, and its slot retains WAL on small volumes."""
+"""A consumer, a member or the archive stops, and WAL accumulates on small volumes."""
 
 import contextlib
 import os
@@ -71,6 +71,16 @@ def write_wal(primary: Node, segments: int, *, sparing: list[Node]) -> None:
 def wait_for_replay(primary: Node) -> None:
     end = primary.scalar("SELECT pg_current_wal_flush_lsn()::text")
     wait_until("the standbys replay the WAL", lambda: primary.scalar(f"SELECT bool_and(replay_lsn >= '{end}') IS NOT FALSE FROM pg_stat_replication"))
+
+
+def fill_until_a_promotion_fails(cluster: Cluster) -> None:
+    def write() -> bool:
+        with contextlib.suppress(psycopg.Error):
+            if leader := cluster.leader():
+                write_segment(leader)
+        return any("during promotion" in event["why"] for node in cluster.nodes for event in node.events("operation.failed"))
+
+    wait_until("a promotion fails on a full volume", write, 240, interval=0.3)
 
 
 def add_stopped_consumer(cluster: Cluster) -> Node:
@@ -148,13 +158,7 @@ def test_a_full_cluster_resumes_once_the_slot_is_dropped(scratch_dir: Path, pghe
         for node in cluster.nodes:
             node.query("SELECT pg_create_physical_replication_slot('theirs', true)")
 
-        def write_until_a_promotion_fails() -> bool:
-            with contextlib.suppress(psycopg.Error):
-                if leader := cluster.leader():
-                    write_segment(leader)
-            return any("during promotion" in event["why"] for node in cluster.nodes for event in node.events("operation.failed"))
-
-        wait_until("a promotion fails on a full volume", write_until_a_promotion_fails, 240, interval=0.3)
+        fill_until_a_promotion_fails(cluster)
         start = time.monotonic()
 
         def drop_until_writes_resume() -> bool:
@@ -167,3 +171,21 @@ def test_a_full_cluster_resumes_once_the_slot_is_dropped(scratch_dir: Path, pghe
         print(f"\nwrites resumed after {time.monotonic() - start:.1f} s")
         cluster.nodes[0].rest.request("PATCH", "/config", {"postgresql": {"use_pg_rewind": True}}).expect(200)
         cluster.wait_healthy()
+
+
+def test_a_full_primary_resumes_once_the_archive_returns(scratch_dir: Path, pgherd: Product) -> None:
+    available = scratch_dir / "archive-available"
+    with small_cluster(scratch_dir, pgherd, {"archive_mode": "on", "archive_command": f"test -e {available}"}) as (cluster, writers):
+        primary = cluster.wait_healthy()
+        for standby in cluster.others(primary):
+            standby.terminate()
+
+        def write_until_a_start_fails() -> bool:
+            with contextlib.suppress(psycopg.Error):
+                write_segment(primary)
+            return "could not archive WAL from the full volume" in primary.log_file.read_text()
+
+        wait_until("the volume stays full", write_until_a_start_fails, 240)
+        available.touch()
+        wait_until("the primary has freed its volume", lambda: free_segments(primary) > SEGMENTS_PER_DISK // 4, 120)
+        assert wait_for_writes(cluster, writers) is primary

@@ -5,7 +5,7 @@ use crate::backup_keeper::on_thread;
 use pgherd_backup::{check_restore, run_restore_step, switch_wal};
 use pgherd_postgres::{
     OperationControl, Outcome, Postgres, bootstrap, check_remote_site, check_slot_copy,
-    clone_by_basebackup, clone_from, copy_slots, follow, free_full_volume, pre_promote, promote,
+    clone_by_basebackup, clone_from, copy_slots, follow, free_space_to_start, pre_promote, promote,
     restore, rewind, start_primary, start_replica, stop_fast, stop_immediately,
 };
 use pgherd_types::{Operation, OperationEnd, OperationTask, StopMode, TaskEnd};
@@ -23,7 +23,7 @@ pub(super) async fn perform(
             discard_staged_upgrade(server)?;
         }
         if starts(operation) || matches!(operation, Operation::Promote { .. }) {
-            free_full_volume(server);
+            free_space_to_start(server, control);
         }
         // An operator may have restored the data directory while the agent was running.
         if starts(operation) && !server.archive_is_suspended() {

@@ -4,15 +4,18 @@
 
 use crate::data_dir::removal::remove_entry;
 use crate::data_dir::wal_files::WalFiles;
-use crate::operations::shell;
+use crate::operations::{ready_wal, shell, unarchived_wal};
+use crate::process::control::OperationControl;
 use crate::process::error::Outcome;
 use crate::server::control_data::{ControlFile, major_version};
 use crate::server::{Postgres, archive_status, files};
 use crate::slots::state_file;
-use pgherd_types::Lsn;
+use pgherd_types::{Lsn, log_warning};
 
 /// Enough to reach the next checkpoint, which removes the rest, and too few to delay a promotion.
 const FREED_SEGMENTS: usize = 64;
+/// Fewer, because each takes a run of `archive_command`.
+const ARCHIVED_SEGMENTS: usize = 16;
 
 /// Removes obsolete WAL, and releases the reserve if that was not enough. Does nothing unless a
 /// volume is full. A failure is only logged, because the server may work regardless.
@@ -28,6 +31,22 @@ pub fn free_space(server: &Postgres) {
             "the volume is full; removed the reserve file {}",
             file.display()
         );
+    }
+}
+
+/// Like `free_space`, before a start or a promotion. As a last resort, this archives WAL with the
+/// user's `archive_command`, which PostgreSQL would run only after that start or promotion.
+pub fn free_space_to_start(server: &Postgres, control: &OperationControl) {
+    free_space(server);
+    let wal_dir = server.options.data_dir.join("pg_wal");
+    if pgherd_disks::reserve::is_needed(&wal_dir) && !unarchived_wal::is_own_archiving(server) {
+        if let Err(e) = ready_wal::archive_oldest(server, ARCHIVED_SEGMENTS, control) {
+            log_warning!(
+                "could not archive WAL from the full volume: {e}",
+                hint = "repair the archive, or enlarge the volume"
+            );
+        }
+        free_space(server);
     }
 }
 

@@ -5,9 +5,10 @@
 use crate::operations::shell;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
-use crate::server::archive_status::ready;
+use crate::server::archive_status::{mark_done, ready, ready_segments};
 use crate::server::control_data::{ControlFile, major_version};
 use crate::server::file_modes::write_server_file;
+use crate::server::programs::run_piped;
 use crate::server::time_limit::TimeLimit;
 use crate::server::{Postgres, files};
 use pgherd_types::{Error, Timeline, bail, log_error};
@@ -97,6 +98,33 @@ pub(crate) fn archive_last(server: &Postgres, control: &OperationControl) -> Out
         }
         other => other,
     }
+}
+
+/// Archives the oldest segments of a stopped server or a standby, where PostgreSQL runs no archiver.
+/// Needs no disk space. Stops at the first failure, and leaves the other segments waiting.
+pub(crate) fn archive_oldest(
+    server: &Postgres,
+    count: usize,
+    control: &OperationControl,
+) -> Outcome<()> {
+    let dir = &server.options.data_dir;
+    let segments = ready_segments(dir);
+    if segments.is_empty() || shell::setting(server, "archive_mode")? != "on" {
+        return Ok(());
+    }
+    let Some(command) = command(server)? else {
+        return Ok(());
+    };
+    for segment in segments.iter().take(count) {
+        control.check_cancelled()?;
+        let mut shell = shell::command(server, &command, &format!("pg_wal/{segment}"), segment);
+        let output = run_piped("sh", &mut shell, FILE_LIMIT)?;
+        if !output.success {
+            bail!("archive_command failed: {}", output.quote());
+        }
+        mark_done(dir, segment)?;
+    }
+    Ok(())
 }
 
 fn is_archiving_on(server: &Postgres) -> Outcome<bool> {
