@@ -31,7 +31,7 @@ enum Input {
         sync_revision: i64,
     },
     OperationDone,
-    Observed(Observation),
+    Observed(Box<Observation>),
 }
 
 impl Peer {
@@ -79,7 +79,7 @@ impl Peer {
                         end: OperationEnd::Done,
                     })
             }
-            Input::Observed(observation) => Some(observation),
+            Input::Observed(observation) => Some(*observation),
         };
         for command in self.node.step(observation, self.now).commands {
             if let Command::StartOperation { id, .. } = command {
@@ -270,7 +270,7 @@ fn any_input() -> impl Strategy<Value = Input> {
         1 => down.prop_map(Input::Postgres),
         3 => any::<bool>().prop_map(cluster),
         3 => Just(Input::OperationDone),
-        3 => observation.prop_map(Input::Observed),
+        3 => observation.prop_map(|observation| Input::Observed(Box::new(observation))),
     ]
 }
 
@@ -335,7 +335,7 @@ fn a_parsed_fencing_vote_equals_the_simulated_one() {
             has_leader: true,
             sync_revision,
         });
-        peer.step(Input::Observed(Observation::Early(voted)));
+        peer.step(Input::Observed(Box::new(Observation::Early(voted))));
         peer.step(Input::Postgres(server.clone()));
         peer.step(Input::OperationDone);
         peer.step(Input::Postgres(server));
