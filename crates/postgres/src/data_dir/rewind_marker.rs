@@ -165,9 +165,11 @@ pub(crate) fn begin(server: &Postgres, source: &str) -> Outcome<Found> {
     }
 }
 
-/// Records the running process in the marker.
+/// Records the running process in the marker, if a rewind has begun.
 pub(crate) fn note(server: &Postgres, pid: u32) -> Outcome<()> {
-    let marker = read(&server.options)?.unwrap_or_default();
+    let Some(marker) = read(&server.options)? else {
+        return Ok(());
+    };
     let pid = i32::try_from(pid).ok();
     write(
         server,

@@ -289,4 +289,17 @@ mod tests {
         }
         drop(server);
     }
+
+    #[test]
+    fn archiving_is_not_taken_for_an_interrupted_rewind() {
+        use crate::data_dir::rewind_marker::{Found, begin};
+        let temporary = tempfile::tempdir().unwrap();
+        let data = temporary.path().join("data");
+        fs::create_dir_all(data.join("pg_wal/archive_status")).unwrap();
+        let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
+        let file = "000000010000000000000002";
+        archive_one(&server, "true", file, &OperationControl::new(None)).unwrap();
+        assert!(matches!(begin(&server, "b").unwrap(), Found::Whole));
+        drop(server);
+    }
 }
