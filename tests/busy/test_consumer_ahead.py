@@ -140,7 +140,7 @@ def lose_primary_during_load(cluster: BusyCluster, subscriber: Subscriber, prima
     return successor
 
 
-@variants("quorum")
+@variants("quorum", quorum_pg15=pytest.mark.smoke)
 def test_a_subscriber_that_was_ahead_is_reported_until_it_is_reinitialized(cluster, subscriber) -> None:
     """On PostgreSQL 18 the subscription lacks `failover`, as it does by default."""
     former = bootstrap(cluster, subscriber, **STRICT)
