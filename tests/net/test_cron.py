@@ -15,7 +15,7 @@ pytestmark = pytest.mark.smoke
 
 def test_the_job_of_an_ordinary_role_needs_no_password(scratch_dir: Path, pgherd: Product) -> None:
     with Network() as network:
-        cluster = InitCluster(scratch_dir, pgherd, 1, network)
+        cluster = InitCluster(scratch_dir, pgherd, 3, network)
         cluster.dynamic["postgresql"]["parameters"]["shared_preload_libraries"] = "pg_cron"
         with running(cluster, {}):
             node = wait_ready(cluster)
