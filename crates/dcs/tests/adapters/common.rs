@@ -105,7 +105,9 @@ pub async fn watch_refused(node: &Client, after: Option<ChangeIndex>) -> WatchEn
 /// Retries until a read succeeds, because etcd cannot serve reads during a leader election.
 pub async fn reading(node: &Client) -> Reading {
     eventually(PATIENCE, "a successful read", async || {
-        node.read(soon()).await.ok()
+        // The default `retry_timeout`. A request is resent only a few times, and then waits for a
+        // frozen endpoint until its deadline.
+        node.read(in_ms(10_000)).await.ok()
     })
     .await
 }
