@@ -92,7 +92,8 @@ def wait_until_healthy(reader: Reader) -> None:
         for server in reader.servers.values():
             server.check("systemctl is-active pgherd && curl -fsS localhost:8008/health")
         members = server.check(f"{PGHERD} list -f tsv")
-        assert members.count("\tLeader\trunning") == 1 and members.count(" Standby\tstreaming") == len(reader.servers) - 1, members
+        assert members.count("\tLeader\trunning") == 1 and members.count("\tstreaming") == len(reader.servers) - 1, members
+        assert members.count("\tQuorum Standby\t") == 2, members
         return store_status(reader.servers["pg1"])["failures_tolerated"] == 1
 
     wait_until("all members and voters are healthy", is_healthy, STATE_TIMEOUT, 1)
