@@ -25,7 +25,7 @@ struct Peer {
 
 #[derive(Clone, Debug)]
 enum Input {
-    Postgres(Server),
+    Postgres(Box<Server>),
     Cluster {
         has_leader: bool,
         sync_revision: i64,
@@ -63,7 +63,7 @@ impl Peer {
     fn step(&mut self, input: Input) {
         self.wait(1);
         let observation = match input {
-            Input::Postgres(server) => Some(observed(server, self.now)),
+            Input::Postgres(server) => Some(observed(*server, self.now)),
             Input::Cluster {
                 has_leader,
                 sync_revision,
@@ -266,8 +266,8 @@ fn any_input() -> impl Strategy<Value = Input> {
         sync_revision: 1,
     };
     prop_oneof![
-        4 => any_server().prop_map(Server::Running).prop_map(Input::Postgres),
-        1 => down.prop_map(Input::Postgres),
+        4 => any_server().prop_map(Server::Running).prop_map(Box::new).prop_map(Input::Postgres),
+        1 => down.prop_map(Box::new).prop_map(Input::Postgres),
         3 => any::<bool>().prop_map(cluster),
         3 => Just(Input::OperationDone),
         3 => observation.prop_map(|observation| Input::Observed(Box::new(observation))),
@@ -336,9 +336,9 @@ fn a_parsed_fencing_vote_equals_the_simulated_one() {
             sync_revision,
         });
         peer.step(Input::Observed(Box::new(Observation::Early(voted))));
-        peer.step(Input::Postgres(server.clone()));
+        peer.step(Input::Postgres(Box::new(server.clone())));
         peer.step(Input::OperationDone);
-        peer.step(Input::Postgres(server));
+        peer.step(Input::Postgres(Box::new(server)));
         let vote = peer.node.fencing_vote().expect("replication is suspended");
 
         let name = MemberName(name);
@@ -357,7 +357,7 @@ mod exceptions {
     /// Asserts that `adjust` turns the simulated status into the parsed one, and is needed.
     fn assert_differs(server: Server, adjust: fn(&mut PeerStatus)) {
         let mut peer = Peer::new("b", settings(SyncMode::Off, true));
-        peer.step(Input::Postgres(server));
+        peer.step(Input::Postgres(Box::new(server)));
         let (parsed, mut simulated) = (peer.parsed().unwrap(), peer.simulated().unwrap());
         assert_ne!(parsed, simulated);
         adjust(&mut simulated);
@@ -386,7 +386,7 @@ mod exceptions {
     #[test]
     fn the_api_omits_the_position_of_an_expired_observation() {
         let mut peer = Peer::new("b", Settings::default());
-        peer.step(Input::Postgres(Server::Running(standby())));
+        peer.step(Input::Postgres(Box::new(Server::Running(standby()))));
         peer.wait(2 * millis(peer.node.settings().loop_wait) + 5000);
         assert_eq!(peer.parsed(), peer.simulated());
         peer.wait(1);
