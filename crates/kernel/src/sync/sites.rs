@@ -56,7 +56,7 @@ pub(super) fn ordered<T>(
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{key, row, streaming, view};
+    use super::super::testing::{key, picked, row, streaming, view};
     use super::super::{SyncState, SyncStep, before_promotion, eligible, next_step};
     use super::*;
     use pgherd_types::{StandbyNames, SyncMode};
@@ -70,12 +70,6 @@ mod tests {
             member.site = Some(name.as_str()[..1].to_owned()).filter(|site| site != "x");
         }
         view
-    }
-
-    fn picked(view: &SyncView) -> String {
-        let picked = eligible(view).picked;
-        let names: Vec<_> = picked.iter().map(SyncName::as_str).collect();
-        names.join(",")
     }
 
     #[test]

@@ -2,7 +2,9 @@
 
 use super::ready::{ReadyMemory, StandbyRow, SyncState};
 use super::view::SyncView;
-use pgherd_types::{Lsn, Revision, StandbyNames, SyncKey, SyncMode, SyncSeen, SyncSettings};
+use pgherd_types::{
+    Lsn, Revision, StandbyNames, SyncKey, SyncMode, SyncName, SyncSeen, SyncSettings,
+};
 use std::collections::BTreeMap;
 
 pub fn key(mod_revision: i64, leader: &str, quorum: u32, standbys: &[&str]) -> SyncSeen {
@@ -62,4 +64,11 @@ pub fn streaming(mut view: SyncView, rows: &[StandbyRow]) -> SyncView {
     }
     view.rows = rows.to_vec();
     view
+}
+
+/// The names of the standbys that are chosen, separated by commas.
+pub fn picked(view: &SyncView) -> String {
+    let picked = super::eligible(view).picked;
+    let names: Vec<_> = picked.iter().map(SyncName::as_str).collect();
+    names.join(",")
 }

@@ -76,8 +76,8 @@ pub fn may_become_voter(settings: &Settings, cluster: &Cluster, name: &MemberNam
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{key, row, streaming, view};
-    use super::super::{SyncMember, SyncState, eligible};
+    use super::super::testing::{key, picked, row, streaming, view};
+    use super::super::{SyncMember, SyncState};
     use super::*;
     use pgherd_types::{Lsn, StandbyNames, SyncMode};
 
@@ -90,12 +90,6 @@ mod tests {
             member.site = Some(name.as_str()[..1].to_owned());
         }
         view
-    }
-
-    fn picked(view: &SyncView) -> String {
-        let picked = eligible(view).picked;
-        let names: Vec<_> = picked.iter().map(SyncName::as_str).collect();
-        names.join(",")
     }
 
     #[test]
