@@ -4,12 +4,12 @@ use crate::config_files::tool_login::ToolLogin;
 use crate::data_dir::{flush, operation_marker};
 use crate::observe::source_watch::unless_source_hangs;
 use crate::process::control::OperationControl;
-use crate::process::error::Outcome;
+use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use crate::server::time_limit::TimeLimit;
 use crate::settings::options::argument;
 use pgherd_state_file::names;
-use pgherd_types::{Progress, Upstream, bail, log_warning};
+use pgherd_types::{Error, Progress, Upstream, bail, log_warning};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -95,6 +95,30 @@ pub(crate) fn copy(
     options: &[(String, Option<String>)],
     control: &OperationControl,
 ) -> Outcome<()> {
+    match run(server, from, into, options, "stream", control) {
+        Err(OperationError::Failed(error)) if lacks_capacity(&error) => {
+            log::warn!("{error}; trying again with one connection and no temporary slot");
+            run(server, from, into, options, "fetch", control)
+        }
+        result => result,
+    }
+}
+
+/// Whether the source has no WAL sender or slot left for streaming WAL beside the backup. The
+/// member's own slot retains that WAL too. These parameter names appear in every translation.
+fn lacks_capacity(error: &Error) -> bool {
+    let cause = error.cause();
+    cause.contains("max_wal_senders") || cause.contains("max_replication_slots")
+}
+
+fn run(
+    server: &Postgres,
+    from: &Upstream,
+    into: &Path,
+    options: &[(String, Option<String>)],
+    wal_method: &str,
+    control: &OperationControl,
+) -> Outcome<()> {
     let settings = server.current();
     let source = server.options_for_source(&from.host, from.port);
     let login = ToolLogin::write(server, from, "clone", &source.replication, &[])?;
@@ -102,7 +126,7 @@ pub(crate) fn copy(
     command
         .arg("--pgdata")
         .arg(into)
-        .args(["-X", "stream", "--progress"]);
+        .args(["-X", wal_method, "--progress"]);
     command.args(["--no-password", "--dbname", &login.connection()]);
     // A base backup runs no transaction and does not idle, so the version is irrelevant.
     login.configure(&mut command, None);

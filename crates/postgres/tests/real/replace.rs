@@ -106,6 +106,26 @@ async fn the_clone_replaces_the_old_data_directory() {
 }
 
 #[tokio::test]
+async fn a_clone_needs_no_free_replication_slot() {
+    let dir = TestDir::new();
+    let a = primary(&dir, "a1").await;
+    let b = stopped_standby(options("b1", dir.path()), &a).await;
+    a.sql(
+        "SELECT pg_create_physical_replication_slot('s' || n, true) FROM generate_series(1, \
+         current_setting('max_replication_slots')::int - \
+         (SELECT count(*) FROM pg_replication_slots)) n",
+    )
+    .await
+    .unwrap();
+    clone_from(&b.server, &a.upstream(), true, &free())
+        .await
+        .unwrap();
+    assert!(!is_old(&b));
+    start_replica(&b.server, Some(&a.upstream()), &free()).unwrap();
+    streams(&b).await;
+}
+
+#[tokio::test]
 async fn the_old_data_directory_is_unchanged_when_the_source_cannot_be_cloned() {
     let dir = TestDir::new();
     let a = primary(&dir, "a1").await;
