@@ -8,13 +8,21 @@ use pgherd_types::{Error, Lsn, RunningServer, err};
 use std::time::{Duration, Instant};
 
 const STALL_TIME: Duration = Duration::from_secs(5);
+/// `recovery_min_apply_delay` is intended. The other events mean that the last received record is
+/// incomplete, which is a problem of replication. PostgreSQL 12 has `RecoveryWalAll`.
+const NOT_STALLED: [&str; 4] = [
+    "RecoveryApplyDelay",
+    "RecoveryRetrieveRetryInterval",
+    "RecoveryWalAll",
+    "RecoveryWalStream",
+];
 
 /// The replay position, and since when WAL has been waiting there.
 #[derive(Debug, Default)]
 pub(crate) struct ReplayStall(Mutex<Option<(Lsn, Instant)>>);
 
 impl ReplayStall {
-    /// A pause is reported separately, and `recovery_min_apply_delay` is intended.
+    /// A pause is reported separately.
     pub async fn cause(&self, session: &Session, running: &RunningServer) -> Option<Error> {
         if self.waiting_since(running)?.elapsed() < STALL_TIME || running.replay_paused {
             return None;
@@ -23,7 +31,7 @@ impl ReplayStall {
         let wait_event = wait_event.as_deref().unwrap_or("none");
         let cause = match Resource::of(wait_event) {
             Some(resource) => format!("it waits for a session ({} conflict)", resource.name()),
-            None if wait_event == "RecoveryApplyDelay" => return None,
+            None if NOT_STALLED.contains(&wait_event) => return None,
             None => format!("the startup process makes no progress (wait event: {wait_event})"),
         };
         let error = err!("WAL replay is stalled: {cause}");
