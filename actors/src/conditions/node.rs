@@ -64,6 +64,15 @@ pgherd_conditions::conditions! {
         impairs_primary: true,
         is_logged: false,
     }
+    /// A standby's copy of a logical slot is invalidated, or would exceed the WAL budget.
+    SLOT_COPY_LOST {
+        id: "slot_copy_lost",
+        severity: Warning,
+        remedy: "let the slot's consumer catch up",
+        delay_s: 5,
+        impairs_primary: true,
+        is_logged: false,
+    }
     /// A logical slot on the primary does not fail over, so its consumer would miss changes
     /// after a leader change.
     SLOT_NOT_REPLICATED {

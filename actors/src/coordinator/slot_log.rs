@@ -2,7 +2,8 @@
 //! logical slots are Patroni's, because tools match them.
 
 use crate::conditions::node::{
-    SLOT_INVALIDATED, SLOT_LEFT_BEHIND, SLOT_NOT_REPLICATED, SLOT_UNSAFE, SLOT_WARNING,
+    SLOT_COPY_LOST, SLOT_INVALIDATED, SLOT_LEFT_BEHIND, SLOT_NOT_REPLICATED, SLOT_UNSAFE,
+    SLOT_WARNING,
 };
 use pgherd_types::{NodeStatus, SeenSlot, SlotNote, err};
 use std::collections::BTreeSet;
@@ -12,6 +13,7 @@ const NOT_SAFE_YET: &str = "not-safe-yet";
 /// A logical slot that was not safe to use when the node was promoted.
 const UNSAFE: &str = "unsafe";
 const LOST: &str = "lost";
+const NO_COPY: &str = "no-copy";
 
 /// What was already logged.
 #[derive(Default)]
@@ -65,10 +67,11 @@ pub(super) fn update_conditions(notes: &[SlotNote]) {
     let is_warning = |note: &&SlotNote| {
         !matches!(
             note.state,
-            NOT_SAFE_YET | UNSAFE | LOST | "unknown" | "failing"
+            NOT_SAFE_YET | UNSAFE | LOST | NO_COPY | "unknown" | "failing"
         )
     };
     SLOT_INVALIDATED.set_all(notes.iter().filter(|note| note.state == LOST).map(found));
+    SLOT_COPY_LOST.set_all(notes.iter().filter(|note| note.state == NO_COPY).map(found));
     SLOT_WARNING.set_all(notes.iter().filter(is_warning).map(found));
     SLOT_UNSAFE.set_all(
         notes

@@ -8,7 +8,9 @@ use super::{budget, copy, outlook, unsafe_slots, wanted};
 use crate::View;
 use alloc::borrow::ToOwned;
 use alloc::vec::Vec;
-use pgherd_types::{Cluster, Error, Instant, RunningServer, SeenSlot, SlotKind, SlotNote, err};
+use pgherd_types::{
+    Cluster, Error, Instant, Lsn, RunningServer, SeenSlot, SlotKind, SlotNote, err,
+};
 
 pub fn notes(view: &View, now: Instant) -> Vec<SlotNote> {
     let running = view.running();
@@ -27,6 +29,7 @@ pub fn notes(view: &View, now: Instant) -> Vec<SlotNote> {
             .flat_map(|slot| of_slot(view, running, &wants, slot)),
     );
     notes.extend(retention(view, cluster, running));
+    notes.extend(lost_copies(view, running, &wants));
     notes.extend(failing(view, running));
     for name in copy::awaiting_restart(view, running, &wants, now) {
         let text = err!(
@@ -87,6 +90,27 @@ fn retention(view: &View, cluster: &Cluster, running: &RunningServer) -> Vec<Slo
         }
     }
     notes
+}
+
+/// A standby's copies that are invalidated, or that it does not create because of the budget.
+fn lost_copies(view: &View, running: &RunningServer, wants: &WantedSlots) -> Vec<SlotNote> {
+    let is_lost = |name: &str, position: Option<Lsn>| match running
+        .slots
+        .iter()
+        .find(|slot| slot.name == name)
+    {
+        Some(slot) => slot.lost,
+        None => position.is_some_and(|at| budget::is_too_far_behind(view, running, at)),
+    };
+    let text = err!(
+        "this standby has no usable copy, so a failover to it would lose the slot",
+        hint = "let its consumer catch up, and pgherd copies the slot again"
+    );
+    (wants.slots.iter())
+        .filter(|(_, wanted)| running.in_recovery && wanted.kind != SlotKind::Physical)
+        .filter(|(name, wanted)| is_lost(name, wanted.at))
+        .map(|(name, _)| note(name, "no-copy", text.clone()))
+        .collect()
 }
 
 fn of_slot(

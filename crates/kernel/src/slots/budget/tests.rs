@@ -3,7 +3,7 @@ use crate::Observation;
 use crate::slots::notes;
 use crate::testing::*;
 use core::time::Duration;
-use pgherd_types::{Disk, DiskSpace, SyncMode};
+use pgherd_types::{Decoding, Disk, DiskSpace, PermanentSlot, SlotKind, SyncMode};
 
 const GB: u64 = 1 << 30;
 
@@ -126,6 +126,40 @@ fn a_volume_that_other_files_fill_costs_no_slot_with_an_ordinary_lag() {
     view.apply(disk(0, GB), replica().build().1);
     assert_eq!(target(&view).wal_limit, None);
     assert!(target(&view).frees_wal);
+}
+
+#[test]
+fn a_standby_reports_a_copy_that_has_yielded() {
+    let is_reported = |lag_gb: u64, copy: Option<SeenSlot>| {
+        let kind = SlotKind::Logical(Decoding {
+            database: "postgres".into(),
+            plugin: "test_decoding".into(),
+        });
+        let permanent = PermanentSlot {
+            kind,
+            in_standby_cluster: None,
+        };
+        let (mut view, now) = replica()
+            .with_view(|view| {
+                _ = view
+                    .settings
+                    .slots
+                    .permanent
+                    .insert("cdc".into(), permanent)
+            })
+            .with_cluster(|cluster| _ = cluster.status.slots.insert("cdc".into(), Lsn(GB)))
+            .with_server(|server| server.replayed = Lsn((1 + lag_gb) * GB))
+            .with_server(|server| server.slots = Vec::from_iter(copy))
+            .build();
+        view.apply(disk(10 * GB, 90 * GB), now);
+        (notes(&view, now.mono).iter()).any(|note| note.state == "no-copy")
+    };
+    let lost = SeenSlot {
+        lost: true,
+        ..slot("cdc", 0)
+    };
+    assert!(is_reported(70, Some(lost)) && is_reported(70, None));
+    assert!(!is_reported(1, None) && !is_reported(55, Some(slot("cdc", 55))));
 }
 
 #[test]
