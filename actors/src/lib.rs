@@ -16,6 +16,7 @@
 //! - `peer_access` and `shared_settings` detect members whose configurations do not fit together.
 //! - `member_survey` probes other members for `GET /summary`.
 //! - `cluster_requests` handles switchover, failover and dynamic configuration requests.
+//! - `backup_keeper` takes backups; without them, `backlog_keeper` archives a former primary's WAL.
 //! - `store_manager` runs the managed store, if there is one.
 //! - `events` is the event log, which a thread derives from the published status.
 //! - `metrics` holds the coordinator's counters.
@@ -24,6 +25,7 @@
 //! - `start_up` and `name_check` run before the actors start.
 
 pub mod address_keeper;
+mod backlog_keeper;
 mod backup_keeper;
 pub mod callbacks;
 pub mod cluster_requests;

@@ -249,6 +249,9 @@ pub fn start(parts: NodeParts) -> RunningNode {
             unfit: gives_up,
         })
     });
+    if server.options().backup.is_none() {
+        crate::backlog_keeper::start(&server, &status);
+    }
     let backups = server.options().backup.is_some().then(|| {
         let reported = to(&coordinator);
         BackupKeeper::start_in_arbiter(&postgres.handle(), |_| {

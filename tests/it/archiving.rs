@@ -11,12 +11,16 @@ use std::io::Read;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-/// Archives nothing while `hold` is in the node's directory; the working directory is the data
-/// directory.
+/// Hangs while `hold` is in the node's directory, and fails while `broken` is. The working directory
+/// is the data directory.
 const PARAMETERS: &str = "
       parameters:
         archive_mode: 'on'
-        archive_command: 'while test -e ../hold; do sleep 0.1; done; echo %f >> ../archived'";
+        wal_keep_size: 16MB
+        archive_command: >-
+          while test -e ../hold; do sleep 0.1; done;
+          mkdir -p ../archive && test ! -e ../broken && test ! -e ../archive/%f &&
+          cp %p ../archive && echo %f >> ../archived";
 
 fn archiving_cluster(options: ClusterOptions, prepare: impl Fn(&Node)) -> Cluster {
     let mut cluster = Cluster::prepare(2, options);
@@ -216,4 +220,52 @@ fn without_a_successor_the_old_leader_serves_again_and_does_not_wait_for_its_arc
     cluster.nodes[other].thaw();
     assert_eq!(cluster.await_complete(), leader);
     assert_nothing_lost(&cluster, leader, &writer.stop());
+}
+
+/// A standby removes segments whether or not they have been archived.
+#[test]
+fn a_former_primary_archives_its_wal_once_the_archive_returns() {
+    let mut cluster = archiving_cluster(options_with(60, 20, 5), |_| {});
+    let old = cluster.await_primary();
+    let node = &cluster.nodes[old];
+    hold(node, "broken");
+    let write_segment = "SELECT pg_logical_emit_message(true, 'test', ''); \
+                         SELECT pg_walfile_name(pg_switch_wal())";
+    let waiting = [(); 3].map(|()| {
+        node.sql(write_segment);
+        node.sql("SELECT max(name) FROM pg_ls_archive_statusdir() WHERE length(name) = 30")[0]
+            .replace(".ready", "")
+    });
+    let request = json!({"leader": node.name});
+    assert_eq!(switch_over(&cluster, 1 - old, &request).0, 200);
+    let new = cluster.await_complete();
+    let node = &cluster.nodes[old];
+    eventually(PATIENCE, "PostgreSQL removes the waiting segments", || {
+        cluster.nodes[new].sql(write_segment);
+        cluster.nodes[new].sql("CHECKPOINT");
+        node.sql("CHECKPOINT");
+        (!node.data_dir().join("pg_wal").join(&waiting[2]).exists()).then_some(())
+    });
+    let is_reported = || node.status().to_string().contains("wal_not_archived");
+    eventually(PATIENCE, "the backlog is a condition", || {
+        is_reported().then_some(())
+    });
+
+    // The archive refuses a file that it has, which must not hold up the others.
+    let archive = node_file(node, "archive");
+    std::fs::write(archive.join(&waiting[0]), "").expect("create a file");
+    release(node, "broken");
+    let is_archived = |name: &String| {
+        let file = std::fs::read(archive.join(name)).unwrap_or_default();
+        let number = u64::from_str_radix(&name[16..], 16).expect("a segment name");
+        let position = number * file.len() as u64;
+        file.get(8..16) == Some(&position.to_ne_bytes())
+    };
+    eventually(PATIENCE, "the later segments are archived", || {
+        waiting[1..].iter().all(is_archived).then_some(())
+    });
+    std::fs::remove_file(archive.join(&waiting[0])).expect("remove a file");
+    eventually(PATIENCE, "the backlog is archived", || {
+        (is_archived(&waiting[0]) && !is_reported()).then_some(())
+    });
 }

@@ -20,6 +20,14 @@ conditions! {
         severity: Warning,
         remedy: "check PostgreSQL's log, and the permissions and disk space of the state directory",
     }
+    /// Without a `backup` section, the agent cannot preserve or archive WAL that this member wrote as
+    /// the primary. A recovery from the archive would stop at the gap.
+    WAL_NOT_ARCHIVED {
+        id: "wal_not_archived",
+        severity: Warning,
+        remedy: "repair archive_command",
+        delay_s: 5,
+    }
     /// The agent cannot set `synchronous_standby_names`, so commits may wait for the wrong standbys.
     SYNC_NOT_APPLIED {
         id: "sync_not_applied",

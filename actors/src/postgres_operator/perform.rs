@@ -3,9 +3,10 @@
 use super::upgrade::{self, UpgradeLinks};
 use crate::backup_keeper::on_thread;
 use pgherd_backup::{check_restore, run_restore_step, switch_wal};
+use pgherd_postgres::operations::unarchived_wal::leave_copied_to_source;
 use pgherd_postgres::{
     OperationControl, Outcome, Postgres, bootstrap, check_remote_site, check_slot_copy,
-    clone_by_basebackup, clone_from, copy_slots, follow, free_space_to_start, pre_promote, promote,
+    clone_by_basebackup, clone_from, copy_slots, follow, free_full_volume, pre_promote, promote,
     restore, rewind, start_primary, start_replica, stop_fast, stop_immediately,
 };
 use pgherd_types::{Operation, OperationEnd, OperationTask, StopMode, TaskEnd};
@@ -23,13 +24,19 @@ pub(super) async fn perform(
             discard_staged_upgrade(server)?;
         }
         if starts(operation) || matches!(operation, Operation::Promote { .. }) {
-            free_space_to_start(server, control);
+            free_full_volume(server);
         }
         // An operator may have restored the data directory while the agent was running.
         if starts(operation) && !server.archive_is_suspended() {
             suspend_unprepared_archive(server)?;
         }
-        let result = run(server, operation, control).await;
+        let mut result = run(server, operation, control).await;
+        if matches!(
+            operation,
+            Operation::Clone { .. } | Operation::Rewind { .. }
+        ) {
+            result = result.and_then(|()| leave_copied_to_source(server));
+        }
         match copies_data(operation) {
             true => suspend_unprepared_archive(server).and(result),
             false => result,

@@ -1,11 +1,14 @@
 //! Archives the WAL for which no archiver is responsible, in any role and without a running server.
-//! A cluster whose disks have filled during an outage of the repository recovers in this way.
+//! A cluster whose disks have filled during an outage of the archive recovers in this way.
+//!
+//! Without the section `backup`, the user's `archive_command` is run. Such a command may refuse a
+//! file that it already has, so a segment is left to PostgreSQL whenever that can still archive it.
 
 use super::in_place::control_data;
 use pgherd_postgres::data_dir::removal::remove_entry;
 use pgherd_postgres::data_dir::wal_files::{WalFiles, timeline_in};
 use pgherd_postgres::data_dir::{operation_marker, rewind_marker, timeline_files};
-use pgherd_postgres::operations::unarchived_wal;
+use pgherd_postgres::operations::{ready_wal, unarchived_wal};
 use pgherd_postgres::process::control::OperationControl;
 use pgherd_postgres::process::error::{OperationError, Outcome};
 use pgherd_postgres::repository::Repository;
@@ -16,6 +19,7 @@ use pgherd_postgres::server::{Postgres, archive_status, files};
 use pgherd_postgres::slots::state_file;
 use pgherd_postmaster::find_postmaster;
 use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// With less free space, in segments, a server may be unable to start or to be promoted.
@@ -48,6 +52,9 @@ fn owner(server: &Postgres) -> Outcome<Owner> {
 /// Preserves the waiting segments of a former primary, or limits those of a primary. This does not
 /// access the repository, which may hang.
 pub fn protect(server: &Postgres) -> Outcome<()> {
+    if archive_status::ready_segments(&server.options.data_dir).is_empty() {
+        return Ok(());
+    }
     if owner(server)? == Owner::Primary {
         return enforce_limit(server);
     }
@@ -95,8 +102,39 @@ fn enforce_limit(server: &Postgres) -> Outcome<()> {
     })
 }
 
-/// Archives the backlog, and then frees a full WAL volume.
+/// Archives the backlog in the repository, and then frees a full WAL volume.
 pub fn archive(server: &Postgres, control: &OperationControl) -> Outcome<()> {
+    let push = |file: &Path, _: &str| match quietly(server, control, |it| it.push(file)) {
+        Err(OperationError::Failed(cause)) if cause.cause().contains(DUPLICATE) => {
+            log::warn!("{cause}");
+            Ok(())
+        }
+        pushed => pushed,
+    };
+    archive_all(server, &names(server, true)?, &push)?;
+    free_volume(server, control)
+}
+
+/// Archives the backlog with the user's command. The segments in `pg_wal` are included only if
+/// another member is the leader, or if the volume is too full for a start.
+pub fn archive_with_command(server: &Postgres, follows_leader: bool) -> Outcome<()> {
+    let is_full = pgherd_disks::reserve::is_needed(&server.options.data_dir.join("pg_wal"));
+    let mut names = names(server, follows_leader || is_full)?;
+    if names.is_empty() || owner(server)? == Owner::Operation {
+        return Ok(());
+    }
+    let push = |file: &Path, name: &str| ready_wal::archive_segment(server, file, name);
+    archive_all(server, &names, &push).inspect_err(|_| {
+        // After a power loss, the oldest segments may have been archived without being marked.
+        names.reverse();
+        let _ = archive_all(server, &names, &push);
+    })
+}
+
+type Push<'a> = &'a dyn Fn(&Path, &str) -> Outcome<()>;
+
+/// The files of the backlog, the oldest first.
+fn names(server: &Postgres, includes_waiting: bool) -> Outcome<Vec<String>> {
     let saved = files::entries(&unarchived_wal::dir(server))?
         .into_iter()
         .map(|it| it.file_name());
@@ -104,9 +142,13 @@ pub fn archive(server: &Postgres, control: &OperationControl) -> Outcome<()> {
         .filter(|it| is_wal(it))
         .filter_map(|it| it.into_string().ok())
         .collect();
-    if owner(server)? == Owner::Agent {
+    if includes_waiting && matches!(owner(server), Ok(Owner::Agent)) {
         names.extend(unarchived_wal::waiting(server));
     }
+    Ok(Vec::from_iter(names))
+}
+
+fn archive_all(server: &Postgres, names: &[String], push: Push<'_>) -> Outcome<()> {
     for (index, name) in names.iter().enumerate() {
         let context = || {
             format!(
@@ -114,19 +156,22 @@ pub fn archive(server: &Postgres, control: &OperationControl) -> Outcome<()> {
                 names.len() - index
             )
         };
-        archive_file(server, name, control).map_err(|e| e.with_context(&context()))?;
+        archive_file(server, name, push).map_err(|e| e.with_context(&context()))?;
     }
-    free_volume(server, control)
+    Ok(())
 }
 
-fn archive_file(server: &Postgres, name: &str, control: &OperationControl) -> Outcome<()> {
+fn archive_file(server: &Postgres, name: &str, push: Push<'_>) -> Outcome<()> {
     let (dir, saved) = (
         &server.options.data_dir,
         unarchived_wal::dir(server).join(name),
     );
     let is_ready = files::exists(&archive_status::path(dir, name, "ready"))?;
+    let original = dir.join("pg_wal").join(name);
     let file = match owner(server)? {
-        Owner::Primary if is_ready => return remove_entry(&saved),
+        Owner::Primary if is_ready || is_same_file(&saved, &original)? => {
+            return remove_entry(&saved);
+        }
         // Until a restore has ended that timeline, a promotion may archive a file of this name.
         _ if name.ends_with(".partial")
             && timeline_files::newest_real(dir) <= timeline_in(name) =>
@@ -134,21 +179,20 @@ fn archive_file(server: &Postgres, name: &str, control: &OperationControl) -> Ou
             return Ok(());
         }
         _ if files::exists(&saved)? => saved.clone(),
-        Owner::Agent if is_ready => dir.join("pg_wal").join(name),
+        Owner::Agent if is_ready => original,
         _ => return Ok(()),
     };
     if !is_recycled(&file, name)? {
-        match quietly(server, control, |it| it.push(&file)) {
-            Err(OperationError::Failed(cause)) if cause.cause().contains(DUPLICATE) => {
-                log::warn!("{cause}")
-            }
-            pushed => pushed?,
-        }
+        push(&file, name)?;
     }
-    if owner(server)? == Owner::Agent {
-        archive_status::mark_done(dir, name)?;
-    }
+    archive_status::mark_done(dir, name)?;
     remove_entry(&saved)
+}
+
+/// A primary that still has the original of a link has archived it, or will.
+fn is_same_file(link: &Path, original: &Path) -> Outcome<bool> {
+    let both = files::metadata(link)?.zip(files::metadata(original)?);
+    Ok(both.is_some_and(|(a, b)| (a.dev(), a.ino()) == (b.dev(), b.ino())))
 }
 
 /// A server that has become the primary again reuses a linked segment after archiving it.

@@ -18,7 +18,10 @@ mod survey;
 mod take;
 
 pub use archiver::{ArchiverTrouble, archiver_trouble};
-pub use backlog::{archive as archive_backlog, protect as protect_backlog};
+pub use backlog::{
+    archive as archive_backlog, archive_with_command as archive_backlog_with_command,
+    protect as protect_backlog,
+};
 pub use check::{check as check_restore, require_place_beside, switch_wal};
 pub use copy::{CopyRequest, RecoveredCopy};
 pub use expire::{Expiry, expire as expire_backups};

@@ -239,10 +239,9 @@ pub(crate) fn parameters(
             .or_insert_with(|| format!("{}MB", limit.bytes >> 20));
     }
     // The waiting segments of a former primary get a second link (`operations/unarchived_wal.rs`).
-    if !is_primary
-        && server.options.backup.is_some()
-        && !archive_status::ready_segments(dir).is_empty()
-    {
+    let archives_itself =
+        is_primary || all.get("archive_mode").is_some_and(|mode| mode == "always");
+    if !archives_itself && !archive_status::ready_segments(dir).is_empty() {
         all.insert("wal_recycle".to_owned(), "off".to_owned());
     }
     // A staged directory is configured with the paths it will have once it is installed.

@@ -53,7 +53,7 @@ pub use operations::bootstrap::bootstrap;
 pub use operations::clone::{clone_by_basebackup, clone_from, restore};
 pub use operations::copy_slots::{check_slot_copy, copy as copy_slots};
 pub use operations::follow::follow;
-pub use operations::full_volume::{free_space as free_full_volume, free_space_to_start};
+pub use operations::full_volume::free_space as free_full_volume;
 pub use operations::initdb::INITDB_FORBIDDEN;
 pub use operations::invalidate_slots::begin as invalidate_slots;
 pub use operations::pg_rewind::REWIND_FORBIDDEN;

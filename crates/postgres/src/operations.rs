@@ -20,7 +20,7 @@ pub(crate) mod origins;
 pub(crate) mod pg_rewind;
 pub(crate) mod private_server;
 pub(crate) mod promote;
-pub(crate) mod ready_wal;
+pub mod ready_wal;
 pub(crate) mod remote_site;
 pub mod restored;
 pub mod rewind;

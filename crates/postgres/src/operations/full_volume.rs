@@ -4,18 +4,16 @@
 
 use crate::data_dir::removal::remove_entry;
 use crate::data_dir::wal_files::WalFiles;
-use crate::operations::{ready_wal, shell, unarchived_wal};
-use crate::process::control::OperationControl;
+use crate::operations::shell;
 use crate::process::error::Outcome;
 use crate::server::control_data::{ControlFile, major_version};
 use crate::server::{Postgres, archive_status, files};
 use crate::slots::state_file;
-use pgherd_types::{Lsn, log_warning};
+use pgherd_types::Lsn;
 
 /// Enough to reach the next checkpoint, which removes the rest, and too few to delay a promotion.
 const FREED_SEGMENTS: usize = 64;
-/// Fewer, because each takes a run of `archive_command`.
-const ARCHIVED_SEGMENTS: usize = 16;
+const HAS_WAL_KEEP_SIZE: u32 = 13;
 
 /// Removes obsolete WAL, and releases the reserve if that was not enough. Does nothing unless a
 /// volume is full. A failure is only logged, because the server may work regardless.
@@ -34,22 +32,6 @@ pub fn free_space(server: &Postgres) {
     }
 }
 
-/// Like `free_space`, before a start or a promotion. As a last resort, this archives WAL with the
-/// user's `archive_command`, which PostgreSQL would run only after that start or promotion.
-pub fn free_space_to_start(server: &Postgres, control: &OperationControl) {
-    free_space(server);
-    let wal_dir = server.options.data_dir.join("pg_wal");
-    if pgherd_disks::reserve::is_needed(&wal_dir) && !unarchived_wal::is_own_archiving(server) {
-        if let Err(e) = ready_wal::archive_oldest(server, ARCHIVED_SEGMENTS, control) {
-            log_warning!(
-                "could not archive WAL from the full volume: {e}",
-                hint = "repair the archive, or enlarge the volume"
-            );
-        }
-        free_space(server);
-    }
-}
-
 /// Removes only segments that PostgreSQL's next checkpoint would remove too.
 fn remove_obsolete_wal(server: &Postgres) -> Outcome<()> {
     let dir = &server.options.data_dir;
@@ -63,11 +45,14 @@ fn remove_obsolete_wal(server: &Postgres) -> Outcome<()> {
     let control = ControlFile::read(&server.options)?;
     let wal = WalFiles::by(&server.options, &control)?;
     let redo = control.control_data(dir, version)?.redo_lsn;
-    let keep_mb = shell::setting(server, "wal_keep_size")?.parse::<u64>();
-    let kept_from = redo
+    let (parameter, unit) = match version {
+        ..HAS_WAL_KEEP_SIZE => ("wal_keep_segments", wal.segment),
+        _ => ("wal_keep_size", 1 << 20),
+    };
+    let kept = shell::setting(server, parameter)?.parse::<u64>();
+    let mut needed = Lsn(redo
         .0
-        .saturating_sub(keep_mb.map_or(u64::MAX, |mb| mb << 20));
-    let mut needed = Lsn(kept_from);
+        .saturating_sub(kept.map_or(u64::MAX, |count| count * unit)));
     for slot in files::entries(&dir.join("pg_replslot"))? {
         if let Some(state) = files::read(&slot.path().join("state"))? {
             let retained = state_file::retained_from(&state, &slot.file_name().to_string_lossy())?;

@@ -1,17 +1,21 @@
-//! Archives WAL that a former primary had not archived when it stopped. A rewind removes these
-//! files, and the new leader may not have them, so the archive would otherwise have a permanent
-//! gap.
+//! Runs `archive_command` for WAL that a former primary had not archived when it stopped. The new
+//! leader does not archive these files, so the archive would otherwise have a permanent gap.
 
+use crate::data_dir::removal::remove_entry;
+use crate::data_dir::wal_files::system_id_in;
+use crate::operations::rewind::system_id;
 use crate::operations::shell;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
-use crate::server::archive_status::{mark_done, ready, ready_segments};
+use crate::server::archive_status::ready;
 use crate::server::control_data::{ControlFile, major_version};
 use crate::server::file_modes::write_server_file;
-use crate::server::programs::run_piped;
+use crate::server::programs::{ProgramOutput, run_piped};
+use crate::server::state_dir::make_parents;
 use crate::server::time_limit::TimeLimit;
 use crate::server::{Postgres, files};
 use pgherd_types::{Error, Timeline, bail, log_error};
+use std::path::Path;
 use std::time::Duration;
 
 const FILE_LIMIT: TimeLimit<'_> = TimeLimit::for_wal_segment(Duration::from_secs(120));
@@ -34,10 +38,12 @@ pub(crate) struct Report {
 /// timeline.
 pub(crate) fn archive(
     server: &Postgres,
+    skips_segments: bool,
     known: impl Fn(Timeline) -> bool,
     control: &OperationControl,
 ) -> Outcome<Report> {
-    let files = ready(&server.options.data_dir);
+    let mut files = ready(&server.options.data_dir);
+    files.retain(|file| !skips_segments || file.contains('.'));
     if files.is_empty() || !is_archiving_on(server)? {
         return Ok(Report::default());
     }
@@ -100,31 +106,60 @@ pub(crate) fn archive_last(server: &Postgres, control: &OperationControl) -> Out
     }
 }
 
-/// Archives the oldest segments of a stopped server or a standby, where PostgreSQL runs no archiver.
-/// Needs no disk space. Stops at the first failure, and leaves the other segments waiting.
-pub(crate) fn archive_oldest(
-    server: &Postgres,
-    count: usize,
-    control: &OperationControl,
-) -> Outcome<()> {
-    let dir = &server.options.data_dir;
-    let segments = ready_segments(dir);
-    if segments.is_empty() || shell::setting(server, "archive_mode")? != "on" {
-        return Ok(());
+/// Whether only a primary archives, and does so with a shell command.
+pub(crate) fn has_primary_command(server: &Postgres) -> bool {
+    let setting = |name| shell::setting(server, name).unwrap_or_default();
+    setting("archive_mode") == "on"
+        && setting("archive_library").is_empty()
+        && !setting("archive_command").trim().is_empty()
+}
+
+/// Archives a segment in `pg_wal` or a preserved one. The former needs no disk space.
+pub fn archive_segment(server: &Postgres, file: &Path, name: &str) -> Outcome<()> {
+    if !has_primary_command(server) {
+        bail!("archive_command is no longer in use");
     }
-    let Some(command) = command(server)? else {
-        return Ok(());
+    if system_id_in(file)? != Some(system_id(server)?.0) {
+        bail!("{name} belongs to another database system");
+    }
+    let command = shell::setting(server, "archive_command")?;
+    let in_data_dir = file.strip_prefix(&server.options.data_dir).ok();
+    let path = in_data_dir.unwrap_or(file).to_string_lossy();
+    let run = || {
+        run_piped(
+            "sh",
+            &mut shell::command(server, &command, &path, name),
+            FILE_LIMIT,
+        )
     };
-    for segment in segments.iter().take(count) {
-        control.check_cancelled()?;
-        let mut shell = shell::command(server, &command, &format!("pg_wal/{segment}"), segment);
-        let output = run_piped("sh", &mut shell, FILE_LIMIT)?;
-        if !output.success {
-            bail!("archive_command failed: {}", output.quote());
-        }
-        mark_done(dir, segment)?;
+    let output = match in_data_dir {
+        Some(_) => run(),
+        None => while_marked_ready(server, file, name, run),
+    }?;
+    require_success(&output)
+}
+
+fn require_success(output: &ProgramOutput) -> Outcome<()> {
+    match output.quote() {
+        _ if output.success => Ok(()),
+        message if message.is_empty() => bail!("archive_command failed without a message"),
+        message => bail!("archive_command failed: {message}"),
     }
-    Ok(())
+}
+
+/// An asynchronous command archives only files that are marked as ready in their own directory.
+fn while_marked_ready<T>(
+    server: &Postgres,
+    file: &Path,
+    name: &str,
+    work: impl FnOnce() -> Outcome<T>,
+) -> Outcome<T> {
+    let marks = file.with_file_name("archive_status");
+    let mark = marks.join(format!("{name}.ready"));
+    // On a full volume, a synchronous command still works.
+    let _ = make_parents(&mark, server.options.run_as).map(|()| std::fs::write(&mark, ""));
+    let result = work();
+    remove_entry(&marks).and(result)
 }
 
 fn is_archiving_on(server: &Postgres) -> Outcome<bool> {
@@ -194,9 +229,7 @@ fn archive_one(
         FILE_LIMIT,
         control,
     )?;
-    if !output.success {
-        bail!("archive_command failed: {}", output.quote());
-    }
+    require_success(&output)?;
     note_archived(server, file)
 }
 

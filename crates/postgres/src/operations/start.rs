@@ -8,7 +8,7 @@ use crate::config_files::{
 use crate::data_dir::contents::observe_data_directory;
 use crate::data_dir::{flush, leftovers, rewind_marker, timeline_files};
 use crate::observe::warm_standby;
-use crate::operations::{by_hand, origins, ready_wal};
+use crate::operations::{by_hand, origins, ready_wal, unarchived_wal};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::process::orphan;
@@ -188,6 +188,9 @@ fn start_own_replica(
     }
     config_files::set_standby_signal(server, dir, true)?;
     config_files::write(server, Recovery::Standby(upstream))?;
+    if upstream.is_some() {
+        unarchived_wal::link_waiting(server);
+    }
     let flush_options = flush::first_start(server, control_data::major_version(dir));
     let start = |overrides: &BTreeMap<String, String>| {
         let parameters = standby_parameters(server, overrides)?;

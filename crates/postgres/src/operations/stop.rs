@@ -124,6 +124,7 @@ pub async fn stop_fast(server: &Postgres, control: &OperationControl) -> Outcome
         let leaves_backlog = |since: Instant| {
             since.elapsed() >= BACKLOG_TIMEOUT
                 && receivers.as_ref().is_none_or(WalReceivers::have_finished)
+                && server.options.backup.is_some()
                 && !unarchived_wal::waiting(server).is_empty()
         };
         let cause = match archives_since {

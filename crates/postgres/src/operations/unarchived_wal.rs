@@ -1,5 +1,5 @@
 //! Preserves the WAL that a former primary has not archived, so that it need not wait for the
-//! repository of the section `backup`. `backup/backlog.rs` archives it later.
+//! archive. `backup/backlog.rs` archives it later.
 //!
 //! A standby, a rewind, a clone and a restore all remove that WAL. It is therefore linked into the
 //! state directory, or copied if that is on another volume. A link needs no time and no space, but
@@ -10,7 +10,7 @@ use crate::data_dir::moving::{copy_file, flush_parent};
 use crate::data_dir::removal::remove_entry;
 use crate::data_dir::segment_copies::holds_more_wal;
 use crate::data_dir::wal_files::WalFiles;
-use crate::operations::shell;
+use crate::operations::{ready_wal, shell};
 use crate::process::error::{Outcome, Tried};
 use crate::repository::path_argument;
 use crate::server::state_dir::make_parents;
@@ -39,13 +39,21 @@ pub fn is_own_archiving(server: &Postgres) -> bool {
     command.is_some_and(|it| has("archive_command", &it) && has("archive_mode", "on"))
 }
 
-/// The segments that wait for pgherd's own `archive_command`, the oldest first.
+/// Whether the agent can archive segments in the way that the primary did.
+fn can_archive(server: &Postgres) -> bool {
+    match server.options.backup {
+        Some(_) => is_own_archiving(server),
+        None => ready_wal::has_primary_command(server),
+    }
+}
+
+/// The segments in `pg_wal` that the agent could archive, the oldest first.
 pub fn waiting(server: &Postgres) -> Vec<String> {
-    let ready = (server.options.backup.as_ref())
-        .map(|_| archive_status::ready_segments(&server.options.data_dir));
-    ready
-        .filter(|it| !it.is_empty() && is_own_archiving(server))
-        .unwrap_or_default()
+    let ready = archive_status::ready_segments(&server.options.data_dir);
+    match !ready.is_empty() && can_archive(server) {
+        true => ready,
+        false => Vec::new(),
+    }
 }
 
 /// Preserves a file under the name that it will have in the archive. A partial segment replaces a
@@ -78,7 +86,27 @@ pub fn save_waiting(server: &Postgres) -> bool {
     let saved = names
         .iter()
         .try_for_each(|name| save(server, &wal.join(name), name));
-    saved.inspect_err(|e| log::warn!("{e}")).is_ok() && is_own_archiving(server)
+    saved.inspect_err(|e| log::warn!("{e}")).is_ok() && can_archive(server)
+}
+
+/// Called before a former primary follows another member, because its first restartpoint may precede
+/// `backup/backlog.rs`. Copies are left to that module, so that they do not delay the start.
+pub(crate) fn link_waiting(server: &Postgres) {
+    let _one_writer = SAVING.lock();
+    for name in waiting(server) {
+        let link = dir(server).join(&name);
+        if make_parents(&link, server.options.run_as).is_ok() {
+            let _ = fs::hard_link(server.options.data_dir.join("pg_wal").join(name), link);
+        }
+    }
+}
+
+/// A rewind or a custom clone also copies the segments that wait on its source. If the agent archived
+/// them first, the user's command could refuse them there forever.
+pub fn leave_copied_to_source(server: &Postgres) -> Outcome<()> {
+    let mut copied = waiting(server);
+    copied.retain(|name| server.options.backup.is_none() && !dir(server).join(name).exists());
+    (copied.iter()).try_for_each(|name| archive_status::mark_done(&server.options.data_dir, name))
 }
 
 /// pgBackRest's asynchronous processes outlive the server, and could read a half-written segment.

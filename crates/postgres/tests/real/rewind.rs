@@ -373,7 +373,7 @@ async fn unavailable_wal_leaves_the_data_directory_unchanged() {
 }
 
 #[tokio::test]
-async fn unarchived_wal_is_archived_before_the_rewind() {
+async fn unarchived_wal_is_preserved_before_the_rewind() {
     for closed in [false, true] {
         let scene = Scene::new(End::Killed, |options| archiving(options, false)).await;
         let archive = scene.dir.path().join("archive");
@@ -401,7 +401,8 @@ async fn unarchived_wal_is_archived_before_the_rewind() {
             fs::write(archive.join("closed"), "").unwrap();
         }
         scene.rewind().unwrap();
-        assert_eq!(archive.join(wal).exists(), !closed);
+        let preserved = pgherd_postgres::operations::unarchived_wal::dir(&scene.a.server);
+        assert!(preserved.join(wal).exists());
         assert!(!archive.join("00000009.history").exists());
         scene.is_a_standby_of_the_leader().await;
     }

@@ -1,0 +1,57 @@
+//! Preserves the WAL that a former primary has not archived, and runs the user's `archive_command`
+//! for it. With the section `backup`, the backup keeper does this instead.
+
+use crate::backup_keeper::on_thread;
+use crate::conditions::server::WAL_NOT_ARCHIVED;
+use arc_swap::ArcSwap;
+use pgherd_backup::{archive_backlog_with_command, protect_backlog};
+use pgherd_postgres::Postgres;
+use pgherd_postgres::operations::unarchived_wal;
+use pgherd_process::task;
+use pgherd_types::NodeStatus;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Starts two tasks, because the command may hang. Requires a running actix system.
+pub fn start(server: &Arc<Postgres>, status: &Arc<ArcSwap<NodeStatus>>) {
+    task::spawn(protect(server.clone(), status.clone()));
+    task::spawn(archive(server.clone(), status.clone()));
+}
+
+async fn protect(server: Arc<Postgres>, status: Arc<ArcSwap<NodeStatus>>) {
+    loop {
+        if follows_leader(&status.load()) {
+            let server = server.clone();
+            let result = on_thread(move |_| protect_backlog(&server)).await;
+            let hint = "repair the archive, and take a new base backup in case it has a gap";
+            WAL_NOT_ARCHIVED.set_for("protect", result.err().map(|e| e.with_hint(hint)));
+        } else {
+            WAL_NOT_ARCHIVED.clear_for("protect");
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+async fn archive(server: Arc<Postgres>, status: Arc<ArcSwap<NodeStatus>>) {
+    let hint = format!(
+        "repair archive_command; if the archive already has these files, delete them from {}",
+        unarchived_wal::dir(&server).display()
+    );
+    loop {
+        let (server, follows) = (server.clone(), follows_leader(&status.load()));
+        let result = on_thread(move |_| archive_backlog_with_command(&server, follows)).await;
+        let interval = result.as_ref().map_or(RETRY_INTERVAL, |()| INTERVAL);
+        WAL_NOT_ARCHIVED.set_for("archive", result.err().map(|e| e.with_hint(&hint)));
+        sleep(interval).await;
+    }
+}
+
+/// During an operation, `pg_wal` may contain the waiting segments of another member.
+fn follows_leader(status: &NodeStatus) -> bool {
+    let cluster = status.cluster().filter(|_| status.operation.is_none());
+    cluster.is_some_and(|cluster| cluster.other_leader(&status.name).is_some())
+}
