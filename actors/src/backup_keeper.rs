@@ -13,6 +13,7 @@ use crate::mailbox;
 use actix::prelude::*;
 use arc_swap::ArcSwap;
 use attempts::Attempts;
+use pgherd_assessment::operation_progress::active_restore;
 use pgherd_backup::{
     ArchiverTrouble, Expiry, Survey, archiver_trouble, expect_repository, request_archive,
     survey_as_primary, survey_as_standby, survey_without_primary, take_backup,
@@ -21,7 +22,6 @@ use pgherd_clock::{boottime, wall};
 use pgherd_conditions::member_key::BACKUP_VERIFY_FAILED;
 use pgherd_messages::coordinator::BackupReported;
 use pgherd_messages::events::{EventInput, EventSink};
-use pgherd_messages::operation_progress::active_restore;
 use pgherd_postgres::repository::results::RecordedFailure;
 use pgherd_postgres::{OperationControl, Outcome, Postgres, RepositoryOptions};
 use pgherd_process::task::spawn_blocking;

@@ -21,8 +21,8 @@ pub use webhooks::run as run_webhook;
 
 use changes::{Changes, Happening};
 use pgherd_api::events::CloudEvent;
+use pgherd_assessment::operation_progress::timestamp_ms;
 use pgherd_messages::events::{Event, EventFeed, EventId, EventInput, EventSink};
-use pgherd_messages::operation_progress::timestamp_ms;
 use pgherd_types::{NodeStatus, WallTime};
 use serde_json::{Value, json};
 use std::io;

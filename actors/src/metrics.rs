@@ -2,8 +2,8 @@
 
 mod sync_waits;
 
+use pgherd_assessment::operation_progress::kept_standby;
 use pgherd_kernel::{EarlyFact, Node, Observation};
-use pgherd_messages::operation_progress::kept_standby;
 use pgherd_types::{Counts, MemberName, Now, Operation, OperationEnd};
 use std::time::Duration;
 use sync_waits::SyncWaits;

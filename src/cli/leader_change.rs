@@ -2,8 +2,8 @@
 
 use super::session::Session;
 use pgherd_agent::wire::postgres_options;
-use pgherd_api::assessment::conditions;
 use pgherd_api_client::printable;
+use pgherd_assessment::conditions;
 use pgherd_conditions::member_key::PGBOUNCER_FAILING;
 use pgherd_types::{Cluster, HostReport, Member};
 use std::time::Duration;

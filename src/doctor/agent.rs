@@ -4,7 +4,7 @@
 use super::members::Api;
 use super::{Diagnosis, Node, Report};
 use pgherd_api::status::Status;
-use pgherd_messages::operation_progress::is_planned_stop;
+use pgherd_assessment::operation_progress::is_planned_stop;
 use pgherd_postgres::{agent_runs, state_dir_for};
 use pgherd_types::{Cluster, Error, Member, MemberDoc, err};
 

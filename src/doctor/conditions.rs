@@ -1,7 +1,7 @@
 //! Reports the conditions of all members that no other check has found.
 
 use super::{Diagnosis, Report};
-use pgherd_api::assessment::conditions::{Reported, of_cluster};
+use pgherd_assessment::conditions::{Reported, of_cluster};
 use pgherd_conditions::member_key::{MEMBER_WARNING, PGBOUNCER_FAILING};
 use pgherd_types::{Cluster, Member, MemberName, Severity};
 

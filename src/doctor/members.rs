@@ -4,7 +4,7 @@ use super::{Diagnosis, other_members};
 use awc::http::Method;
 use futures_util::future::join_all;
 use pgherd_api_client::{Request, Response, Rest};
-use pgherd_messages::operation_progress::is_planned_stop;
+use pgherd_assessment::operation_progress::is_planned_stop;
 use pgherd_node_config::NodeSettings;
 use pgherd_types::{Cluster, Member, Result, err};
 use serde::de::DeserializeOwned;

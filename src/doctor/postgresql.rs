@@ -2,8 +2,8 @@
 //! the WAL checks on this server and on the leader.
 
 use super::{Diagnosis, Node, Report, checklist, recovery, wal};
+use pgherd_assessment::operation_progress::pauses_writes;
 use pgherd_conditions::Finding;
-use pgherd_messages::operation_progress::pauses_writes;
 use pgherd_node_config::DatabaseCredentials;
 use pgherd_postgres::conditions::PASSWORD_INVALID;
 use pgherd_postgres::{cached_config, check_host, check_server, state_dir_for};

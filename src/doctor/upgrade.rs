@@ -3,7 +3,7 @@
 
 use super::{Diagnosis, Report};
 use pgherd_api_client::printable;
-use pgherd_messages::operation_progress::{describe, upgrade_errors};
+use pgherd_assessment::operation_progress::{describe, upgrade_errors};
 use pgherd_types::{Cluster, err};
 
 pub fn check(cluster: &Cluster, report: &mut Report) {

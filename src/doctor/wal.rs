@@ -1,7 +1,7 @@
 //! Checks for WAL that a server cannot remove: failing archiving and inactive replication slots.
 
 use super::{Diagnosis, Report};
-use pgherd_messages::operation_progress::kept_standby;
+use pgherd_assessment::operation_progress::kept_standby;
 use pgherd_postgres::ARCHIVE_BACKLOG;
 use pgherd_sql_client::client::ClientConnection;
 use pgherd_types::{Cluster, Error, MemberName, Result, Stage, bail, err};

@@ -6,8 +6,8 @@ use crate::requests::{SharedRequests, ask, started};
 use crate::response::Response;
 use actix_web::http::StatusCode;
 use pgherd_api::backup::{RestoreFindings, RestoreStatus};
+use pgherd_assessment::operation_progress::timestamp;
 use pgherd_messages::backup_keeper::{QueryBackups, RequestBackup};
-use pgherd_messages::operation_progress::timestamp;
 use pgherd_types::{
     BackupKind, Cluster, Ending, OperationKind, OperationRequest, RecoveryEnd, RestoreTarget,
     Timeline,

@@ -6,9 +6,9 @@ use crate::operations::{self, Operation, State};
 use crate::response::Response;
 use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse, web};
-use pgherd_api::cluster_operation::{RollingRestartStatus, UpgradeMember, UpgradeStatus};
+use pgherd_api::cluster_operation::RollingRestartStatus;
 use pgherd_messages::cluster_requests::{BUNDLE_PROOF_HEADER, OpenBundle};
-use pgherd_types::{Cluster, Ending, Keep, MemberName, OperationKind, OperationRequest, Upgrade};
+use pgherd_types::{Cluster, Ending, Keep, OperationKind, OperationRequest};
 use serde_json::{Map, Value};
 use std::fs::File;
 use std::io::Read;
@@ -18,45 +18,6 @@ use std::time::Duration;
 const TARGET_VERSIONS: std::ops::RangeInclusive<u64> = 13..=99;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const CHUNK_BYTES: u64 = 1 << 20;
-
-/// `None` unless the last operation is an upgrade.
-pub fn upgrade_document(cluster: &Cluster) -> Option<UpgradeStatus> {
-    let operation = cluster.operation.as_ref()?;
-    let upgrade = operation.upgrade()?;
-    Some(UpgradeStatus {
-        id: operation.id,
-        phase: upgrade.phase,
-        from: Some(upgrade.from).filter(|it| *it > 0),
-        to: upgrade.to,
-        check: upgrade.check_only,
-        leader: upgrade.leader.clone(),
-        kept: upgrade.kept.clone(),
-        estimate_ms: upgrade.estimate_ms,
-        paused_ms: upgrade.paused_ms,
-        errors: upgrade.errors.clone(),
-        notes: upgrade.notes.clone(),
-        warnings: upgrade.warnings.clone(),
-        members: members(cluster, upgrade),
-    })
-}
-
-/// Members report nothing once the upgrade has ended.
-fn members(cluster: &Cluster, upgrade: &Upgrade) -> Vec<UpgradeMember> {
-    let describe = |name: &MemberName| {
-        let report = cluster.progress_of(name);
-        UpgradeMember {
-            name: name.clone(),
-            stage: report.map(|it| it.stage),
-            errors: report.map(|it| it.errors.clone()).unwrap_or_default(),
-        }
-    };
-    [&upgrade.leader]
-        .into_iter()
-        .chain(&upgrade.standbys)
-        .chain(&upgrade.kept)
-        .map(describe)
-        .collect()
-}
 
 /// `None` unless the last operation is a rolling restart.
 pub fn restart_document(cluster: &Cluster) -> Option<RollingRestartStatus> {

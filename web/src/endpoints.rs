@@ -1,9 +1,7 @@
 //! The endpoint of each cluster operation: `GET` shows its state, and `POST` begins or ends it.
 
 use crate::backup::{restore_document, restore_request};
-use crate::cluster_operation::{
-    restart_document, restart_request, upgrade_document, upgrade_request,
-};
+use crate::cluster_operation::{restart_document, restart_request, upgrade_request};
 use crate::openapi::parts::Body;
 use crate::response::Response;
 use crate::{member_change, rotation};
@@ -49,7 +47,7 @@ pub(crate) const fn of(kind: OperationKind) -> Endpoint {
             name: "upgrade",
             needs_body: true,
             request: |fields, _| upgrade_request(fields),
-            document: |cluster| json!(upgrade_document(cluster)),
+            document: |cluster| json!(pgherd_assessment::documents::upgrade::document(cluster)),
             post: (
                 "Check, begin or end a major upgrade",
                 Body::of::<UpgradeRequest>,

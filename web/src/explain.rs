@@ -5,11 +5,11 @@ use crate::operations::State;
 use crate::query::Parameters;
 use crate::requests::{SharedRequests, ask};
 use crate::response::Response;
-use crate::site_loss::{Placement, leader_site};
 use actix_web::http::StatusCode;
 use pgherd_api::Field;
-use pgherd_api::assessment::store::election_obstacle;
 use pgherd_api::explain::Explanation;
+use pgherd_assessment::site_loss::{Placement, leader_site};
+use pgherd_assessment::store::{election_obstacle, write_obstacle};
 use pgherd_messages::explain::RequestExplanation;
 use pgherd_types::{Member, NodeStatus, Result, bail, err, site};
 use std::time::Duration;
@@ -50,11 +50,6 @@ async fn of_leader(
         explanation(request, requests).await?,
         obstacle.or_else(|| write_obstacle(status)),
     ))
-}
-
-/// No member could acquire the leader lock.
-pub(crate) fn write_obstacle(status: &NodeStatus) -> Option<String> {
-    (status.dcs_survey.refuses_writes).then(|| format!("{} refuses writes", status.store))
 }
 
 /// An election takes place only if the leader is in the lost site.

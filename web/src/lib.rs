@@ -3,7 +3,7 @@
 //! that change state are validated here and sent to the responsible actor.
 //!
 //! Reading order: `reading`, `routes` (the URL table), `health` (role checks), `probes` (liveness,
-//! readiness), `status` (the status document), `cluster` (members), `metrics`, `openapi`, `page`;
+//! readiness), `status` (the status document), `metrics`, `openapi`, `page`;
 //! `operations` (changes), `addressee` (intended member), `auth` (access control), `origin`
 //! (cross-site requests), `requests` (dispatch to actors); `api_server`, `listener`, `connection`
 //! (sockets and TLS), `host_header` (missing `Host` headers), `plain_http` (passwords without TLS);
@@ -14,7 +14,6 @@ mod addressee;
 pub mod api_server;
 pub mod auth;
 mod backup;
-pub mod cluster;
 mod cluster_operation;
 pub mod connection;
 mod endpoints;
@@ -39,9 +38,6 @@ pub mod requests;
 pub mod response;
 mod rotation;
 pub mod routes;
-pub mod server_time;
-mod site_loss;
-mod slots;
 mod stand_in;
 pub mod status;
 mod store;

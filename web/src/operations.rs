@@ -14,7 +14,7 @@ use crate::connection::{Client, SharedTls};
 use crate::headers::SharedHeaders;
 use crate::requests::{SharedRequests, ask, ask_with_progress};
 use crate::response::Response;
-use crate::{PublishedStatus, backup, endpoints, health, origin, plain_http, store};
+use crate::{PublishedStatus, backup, endpoints, origin, plain_http, store};
 use actix_web::http::{Method, StatusCode, header};
 use actix_web::{HttpRequest, web};
 use background::Background;
@@ -376,7 +376,7 @@ async fn execute(
             .await
         }
         Operation::Restart => {
-            let server = health::server(status, now.mono)
+            let server = pgherd_assessment::node::server(status, now.mono)
                 .map(|server| server.postmaster_start_time.as_str());
             let request =
                 node_requests::restart(&body.or_empty()?, now.wall, server.unwrap_or_default())?;

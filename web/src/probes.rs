@@ -1,9 +1,10 @@
 //! `/liveness` (whether the agent is alive) and `/readiness` (whether a rolling restart may
 //! continue).
 
-use crate::health::{Verdict, WalStage, dcs_unavailable, is_running, lag, leads, server};
+use crate::health::Verdict;
 use crate::query::Parameters;
-use pgherd_api::assessment::synchronous::standing;
+use pgherd_assessment::node::{WalStage, dcs_unavailable, is_running, lag, leads, server};
+use pgherd_assessment::synchronous::standing;
 use pgherd_types::node_status::NodeStatus;
 use pgherd_types::{Cluster, Instant, Role, SyncMode, err};
 
@@ -97,7 +98,7 @@ const fn verdict(healthy: bool) -> Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::tests::{NOW, primary, replica, server_of};
+    use pgherd_testkit::status::{NOW, primary, replica, server_of};
     use std::time::Duration;
 
     fn ready(status: &NodeStatus, query: &str) -> Verdict {

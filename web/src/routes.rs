@@ -11,12 +11,13 @@ use crate::reading::Reading;
 use crate::requests::ask;
 use crate::response::Response;
 use crate::{
-    addressee, backup, cluster, cluster_operation, endpoints, events, explain, metrics, openapi,
-    page, plain_http, probes, status, store, summary,
+    addressee, backup, cluster_operation, endpoints, events, explain, metrics, openapi, page,
+    plain_http, probes, status, store, summary,
 };
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
 use pgherd_api::cluster::FailsafeMembers;
+use pgherd_assessment::documents::cluster;
 use pgherd_dynamic_config::history::History;
 use pgherd_messages::cluster_requests::QueryOverrides;
 use pgherd_messages::coordinator::ObserveNow;
@@ -312,8 +313,8 @@ pub fn configure(app: &mut web::ServiceConfig, state: State) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::tests::{NOW, cluster, primary, replica};
     use pgherd_testkit::patroni_strings;
+    use pgherd_testkit::status::{NOW, cluster, primary, replica};
     use pgherd_types::{ConfigKey, Revision};
     use serde_json::{Value, json};
 

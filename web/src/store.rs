@@ -48,34 +48,3 @@ pub(crate) async fn receive(store: &ManagedStore, body: &Body) -> Result<Respons
         )),
     }
 }
-
-#[cfg(test)]
-pub(crate) mod tests {
-    use pgherd_messages::store_manager::{MemberState, MemberStatus, StoreProblem, StoreStatus};
-
-    /// A store of these voters, of which `down` are unhealthy.
-    pub fn store(voters: &[&str], down: &[&str]) -> StoreStatus {
-        let member = |name: &&str| MemberStatus {
-            name: (*name).to_owned(),
-            id: None,
-            state: MemberState::Voter,
-            healthy: !down.contains(name),
-            version: None,
-            role: None,
-            site: None,
-        };
-        let spare = (voters.len() - down.len()).checked_sub(voters.len() / 2 + 1);
-        let is_down = |name: &&str| StoreProblem::warning("store_member_down", *name);
-        StoreStatus {
-            id: Some("1".into()),
-            quorum: spare.is_some(),
-            failures_tolerated: spare.unwrap_or(0),
-            members: voters.iter().map(member).collect(),
-            problems: match spare {
-                Some(_) => down.iter().map(is_down).collect(),
-                None => vec![StoreProblem::critical("store_no_quorum", "no quorum")],
-            },
-            ..StoreStatus::default()
-        }
-    }
-}

@@ -1,26 +1,15 @@
 //! `GET /summary`: is the cluster healthy, can it fail over right now, and could data be lost?
 //!
-//! This file collects the observations. `assess` turns them into the document without any I/O, and
-//! `pgherd status` and the web UI only display that document.
+//! This file collects the observations, which `pgherd_assessment` turns into the document.
 
-mod assess;
-mod backup;
-mod cluster_operation;
-mod conditions;
-mod data_loss;
 mod departures;
-mod failover;
-mod failover_time;
-mod health;
-mod local_commits;
-mod observed;
-#[cfg(test)]
-mod tests;
+mod upgrade_phase;
 
 use crate::operations::State;
 use crate::requests::ask;
 use crate::response::Response;
 use actix_web::http::StatusCode;
+use pgherd_assessment::summary::{Inputs, summary};
 use pgherd_messages::explain::RequestExplanation;
 use pgherd_messages::member_survey::{PROBE_TIMEOUT, Probe, SurveyMembers};
 use pgherd_types::{NodeStatus, err};
@@ -53,14 +42,14 @@ pub async fn response(state: &State) -> Response {
     survey.insert(status.name.clone(), Probe::Responded(Arc::new(own)));
     let wall = pgherd_clock::now().wall;
     let cluster = status.cluster.as_ref();
-    let summary = assess::summary(&assess::Inputs {
+    let summary = summary(&Inputs {
         status: &status,
         survey: &survey,
         prediction: prediction.as_ref().ok(),
         site_election: site_election.as_ref(),
         store: crate::store::status(&state.requests).as_ref(),
         departures: &departures::recent(&state.feed, wall),
-        phase_age: cluster.and_then(|(it, _)| cluster_operation::phase_age(&state.feed, it, wall)),
+        phase_age: cluster.and_then(|(it, _)| upgrade_phase::age(&state.feed, it, wall)),
         now,
     });
     Response::json(StatusCode::OK, &summary)

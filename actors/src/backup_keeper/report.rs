@@ -3,6 +3,7 @@
 use super::{BackupKeeper, Duty, latest_starts};
 use pgherd_api::backup::{BackupEntry, BackupStatus, NextBackup, RecoverablePeriod};
 use pgherd_api::summary::Problem;
+use pgherd_assessment::operation_progress::timestamp;
 use pgherd_backup::{ArchiverTrouble, Expiry, Survey};
 use pgherd_clock::{boottime, wall};
 use pgherd_conditions::member_key::{
@@ -13,7 +14,6 @@ use pgherd_conditions::member_key::{
 use pgherd_conditions::{Finding, Kind, TEXT_CHARS_MAX};
 use pgherd_messages::coordinator::BackupReported;
 use pgherd_messages::events::EventInput;
-use pgherd_messages::operation_progress::timestamp;
 use pgherd_postgres::{Backup, repository_full, time_text};
 use pgherd_types::{BackupReport, Error, LatestBackup, err};
 use serde_json::json;

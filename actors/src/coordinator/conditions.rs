@@ -5,10 +5,10 @@ use super::{Coordinator, reason_log, slot_log, unguarded_consumers};
 use crate::conditions::node::*;
 use crate::mailbox;
 use actix::prelude::*;
-use pgherd_api::assessment::conditions::backup_unconfigured;
+use pgherd_assessment::conditions::backup_unconfigured;
+use pgherd_assessment::operation_progress::is_planned_stop;
 use pgherd_conditions::member_key::{BACKUP_UNCONFIGURED, MEMBER_WARNING};
 use pgherd_kernel::{Observation, Reason};
-use pgherd_messages::operation_progress::is_planned_stop;
 use pgherd_types::{Condition, NodeStatus, RunningServer, ServerPhase, Severity};
 use std::time::Duration;
 

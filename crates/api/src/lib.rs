@@ -10,7 +10,6 @@
 #[macro_use]
 mod document;
 
-pub mod assessment;
 pub mod backup;
 pub mod cluster;
 pub mod cluster_operation;
@@ -22,6 +21,7 @@ mod field;
 pub mod headers;
 mod lenient;
 pub mod operations;
+pub mod probe;
 pub mod requests;
 pub mod schemas;
 pub mod status;

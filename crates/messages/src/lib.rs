@@ -15,7 +15,6 @@ pub mod events;
 pub mod explain;
 pub mod member_survey;
 pub mod node;
-pub mod operation_progress;
 pub mod peer_prober;
 pub mod pooler_keeper;
 pub mod postgres_monitor;

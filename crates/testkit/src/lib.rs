@@ -27,6 +27,7 @@ pub mod program;
 pub mod proxy;
 mod service;
 pub mod slot_consumer;
+pub mod status;
 pub mod unmanaged;
 pub mod wal_receiver;
 pub mod writer;

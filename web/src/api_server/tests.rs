@@ -1,7 +1,7 @@
 //! Tests the real server on a free port, over plain sockets.
 
 use super::*;
-use crate::status::tests::{primary, replica};
+use pgherd_testkit::status::{primary, replica};
 use pgherd_types::node_status::NodeStatus;
 use std::net::Ipv4Addr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

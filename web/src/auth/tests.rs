@@ -1,8 +1,8 @@
 //! Every row of the access rules.
 
 use super::*;
-use crate::status::tests::cluster;
 use pgherd_testkit::patroni_strings;
+use pgherd_testkit::status::cluster;
 
 fn options(allowlist: &[&str], members: bool) -> AccessOptions {
     let allowlist = allowlist.iter().map(|item| (*item).to_owned()).collect();

@@ -1,9 +1,12 @@
 //! Tables of health checks: one base status, each case changes one thing.
 
 use super::*;
-use crate::status::tests::{NOW, primary, replica};
-use pgherd_types::{Cluster, Revision, Server, StandbyCluster, SyncKey, SyncMode, SyncSeen};
+use pgherd_testkit::status::{NOW, primary, replica};
+use pgherd_types::{
+    Cluster, Revision, Server, ServerPhase, StandbyCluster, SyncKey, SyncMode, SyncSeen,
+};
 use std::sync::Arc;
+use std::time::Duration;
 
 fn response(status: &NodeStatus, request: &str, now: Instant) -> &'static str {
     let (path, query) = request.split_once('?').unwrap_or((request, ""));
@@ -416,7 +419,7 @@ fn a_node_that_has_not_started_fails_every_check() {
 fn wal_written_since_the_last_observation_is_not_lag() {
     let measured = |replay_bytes| {
         let mut status = replica();
-        crate::status::tests::measure_lag(&mut status, 0, replay_bytes);
+        pgherd_testkit::status::measure_lag(&mut status, 0, replay_bytes);
         status
     };
     expect(&measured(26_000), &[("/replica?lag=1MB", "200")]);
@@ -427,7 +430,7 @@ fn wal_written_since_the_last_observation_is_not_lag() {
         &[("/replica?lag=40", "200"), ("/replica?lag=39", "503")],
     );
     let mut disconnected = measured(0);
-    crate::status::tests::server_of(&mut disconnected).streaming = false;
+    pgherd_testkit::status::server_of(&mut disconnected).streaming = false;
     expect(&disconnected, &[("/replica?lag=1MB", "503")]);
 }
 

@@ -1,8 +1,8 @@
 //! The metrics of backups and restores. A member without a `backup` section has none.
 
 use super::page::Page;
+use pgherd_assessment::operation_progress::active_restore;
 use pgherd_conditions::member_key::BACKUP_KINDS;
-use pgherd_messages::operation_progress::active_restore;
 use pgherd_types::{NodeStatus, WallTime};
 
 pub fn put(page: &mut Page, status: &NodeStatus) {

@@ -2,9 +2,9 @@
 //! dashboards expect Patroni's names.
 
 use super::page::Page;
-use crate::health::{dcs_unavailable, server, standing};
-use crate::server_time::isoformat;
-use crate::status;
+use pgherd_assessment::documents::server_time::isoformat;
+use pgherd_assessment::documents::status;
+use pgherd_assessment::node::{dcs_unavailable, server, standing};
 use pgherd_types::{COMPATIBLE_VERSION, Instant, NodeStatus, Role, RunningServer, ServerPhase};
 
 const STATES: &str = "Values: -1=unknown, 0=initializing new cluster, 1=initdb failed, 2=running custom bootstrap script, \
@@ -39,7 +39,7 @@ fn put_server(page: &mut Page, status: &NodeStatus, server: Option<&RunningServe
     );
     let primary = server.filter(|server| !server.in_recovery);
     let position = |lsn: Option<pgherd_types::Lsn>| lsn.map_or(0, |lsn| lsn.0);
-    let running = crate::health::is_running(status, now);
+    let running = pgherd_assessment::node::is_running(status, now);
     page.flag(
         "patroni_postgres_running",
         "Value is 1 if PostgreSQL is running, 0 otherwise.",

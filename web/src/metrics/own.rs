@@ -1,7 +1,7 @@
 //! pgherd's own metrics: decision and DCS latency, remaining lease time, and event counters.
 
 use super::page::Page;
-use crate::health::server;
+use pgherd_assessment::node::server;
 use pgherd_types::{Disk, Inodes, Instant, NodeStatus, PRODUCT_VERSION, RunningServer, SyncMode};
 use std::net::IpAddr;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Names, types and values of series.
 
 use super::*;
-use crate::status::tests::{NOW, primary, replica, server_of};
-use crate::store::tests::store;
+use pgherd_testkit::status::store;
+use pgherd_testkit::status::{NOW, primary, replica, server_of};
 use pgherd_types::postgres::SeenSlot;
 use pgherd_types::{Disk, DiskSpace, Inodes, Lsn, ServerPhase, SlowNetwork, SyncMode};
 use std::time::Duration;
@@ -256,4 +256,36 @@ fn a_database_node_and_a_witness_report_the_managed_store() {
     }
     let external = text(&primary(), None, None, NOW).unwrap();
     assert!(!external.contains("pgherd_store_"));
+}
+
+#[test]
+fn a_major_upgrade_has_its_phase_and_errors() {
+    let mut status = replica();
+    let cluster = std::sync::Arc::make_mut(&mut status.cluster.as_mut().unwrap().0);
+    let finishing = pgherd_types::UpgradePhase::Finishing;
+    cluster.operation = Some(pgherd_testkit::status::upgrade(finishing));
+    let leader = cluster.members.get_mut(&"pg1".into()).unwrap();
+    leader.doc.operation = Some(pgherd_types::MemberProgress {
+        id: 7,
+        stage: pgherd_types::Stage::Switched,
+        errors: vec!["the after_upgrade script exited with 1".into()],
+        ..Default::default()
+    });
+    let mut series = |name: &str| {
+        status.name = name.into();
+        let text = super::text(&status, None, None, NOW).unwrap();
+        let common = format!("scope=\"{}\",name=\"{name}\"", status.scope);
+        let lines = text
+            .lines()
+            .filter_map(|it| it.strip_prefix("pgherd_upgrade_"));
+        lines
+            .map(|it| it.replace(&common, ""))
+            .collect::<Vec<_>>()
+            .join("; ")
+    };
+    assert_eq!(
+        series("pg1"),
+        r#"phase{,phase="finishing"} 1; planned_stop{} 0; errors{} 1; kept_slot{,slot="pg2"} 1"#
+    );
+    assert!(series("pg2").contains("planned_stop{} 1; errors{} 0"));
 }

@@ -1,7 +1,7 @@
 //! The metrics that let alert rules distinguish a major upgrade from a failure.
 
 use super::page::Page;
-use pgherd_messages::operation_progress::{
+use pgherd_assessment::operation_progress::{
     active_upgrade, is_planned_stop, kept_standby, upgrade_errors,
 };
 use pgherd_types::NodeStatus;

@@ -4,13 +4,13 @@
 use super::*;
 use crate::auth::BasicLogin;
 use crate::requests::Requests;
-use crate::status::tests::primary;
 use crate::{AccessOptions, ApiOptions, ApiServer, ChangeAccess};
 use actix::{Actor, Context, Handler};
 use arc_swap::ArcSwap;
 use pgherd_messages::cluster_requests::{Reply, RequestFailover};
 use pgherd_messages::coordinator::{RequestFencingVote, RequestReach};
 use pgherd_testkit::patroni_strings;
+use pgherd_testkit::status::primary;
 use pgherd_types::{FencingVote, Lsn, Reach, Revision, Timeline};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};

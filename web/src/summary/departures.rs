@@ -2,17 +2,13 @@
 //! are taken from the event log, which survives a restart of the agent.
 
 use pgherd_api::events::CloudEvent;
+use pgherd_assessment::summary::Departures;
 use pgherd_messages::events::{Event, EventFeed};
 use pgherd_types::WallTime;
-use std::collections::BTreeMap;
 
 /// A failed member cannot be distinguished from a decommissioned one, so the warning must expire.
 const REPORTED_FOR_MS: i64 = 30 * 60 * 1000;
 const EVENTS_MAX: usize = 64;
-
-/// The time of each member's latest departure in RFC 3339 format, by name. The member may have
-/// rejoined since.
-pub type Departures = BTreeMap<String, String>;
 
 pub fn recent(feed: &EventFeed, now: WallTime) -> Departures {
     let departure = |event: &Event| {
@@ -25,4 +21,26 @@ pub fn recent(feed: &EventFeed, now: WallTime) -> Departures {
         .iter()
         .filter_map(|event| departure(event))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use pgherd_messages::events::EventId;
+    use serde_json::json;
+
+    #[test]
+    fn a_departure_is_reported_for_half_an_hour() {
+        let feed = EventFeed::default();
+        for (seq, name, minute) in [(1, "old", 10), (2, "pg3", 40)] {
+            let time = format!("1970-01-01T00:{minute}:00Z");
+            feed.push(Event {
+                id: EventId { term: 1, seq },
+                kind: "pgherd.member.lost".into(),
+                text: json!({"time": time, "data": {"member": name}}).to_string(),
+            });
+        }
+        let departures = recent(&feed, WallTime(41 * 60 * 1000));
+        assert_eq!(Vec::from_iter(departures.keys()), ["pg3"]);
+    }
 }

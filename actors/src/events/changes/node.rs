@@ -1,7 +1,7 @@
 //! Events of this node.
 
 use super::{Happening, Phases, ms, slots};
-use pgherd_messages::operation_progress::pauses_writes;
+use pgherd_assessment::operation_progress::pauses_writes;
 use pgherd_types::{DcsSurvey, DiskTrouble, DiskUse, NodeStatus, Role, RunningServer, millis};
 use serde_json::{Value, json};
 use std::net::IpAddr;

@@ -7,8 +7,8 @@ use pgherd_api::events::CloudEvent;
 use pgherd_api::operations::{
     OperationDetails, OperationPhase, OperationProgress, OperationState, OperationStatus,
 };
+use pgherd_assessment::operation_progress::timestamp_ms;
 use pgherd_messages::events::{Event, EventFeed, Kinds};
-use pgherd_messages::operation_progress::timestamp_ms;
 use pgherd_types::{NodeStatus, Now, millis};
 use serde_json::{Value, json};
 use std::sync::Arc;

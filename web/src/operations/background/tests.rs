@@ -1,10 +1,10 @@
 //! The life cycle of asynchronous operations.
 
 use super::*;
-use crate::status::tests::{primary, replica};
 use arc_swap::ArcSwap;
 use pgherd_messages::events::{Event, EventId};
 use pgherd_testkit::patroni_strings;
+use pgherd_testkit::status::{primary, replica};
 use pgherd_types::{DataDirectory, PostgresState, Progress, Server, WallTime};
 use serde_json::Value;
 use tokio::sync::oneshot;

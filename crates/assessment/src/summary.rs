@@ -1,24 +1,36 @@
-//! Computes the summary from the observations.
+//! The summary: is the cluster healthy, can it fail over right now, and could data be lost?
 
-use super::departures::Departures;
-use super::observed::{Observed, ObservedMember};
-use super::{
-    backup, cluster_operation, conditions, data_loss, failover, failover_time, health,
-    local_commits,
-};
+mod backup;
+mod cluster_operation;
+mod conditions;
+mod data_loss;
+mod failover;
+mod failover_time;
+mod health;
+mod local_commits;
+mod observed;
+#[cfg(test)]
+mod tests;
+
 use crate::site_loss::Placement;
+use crate::{store, without_cluster};
+use observed::{Observed, ObservedMember};
 use pgherd_api::Field;
-use pgherd_api::assessment::{store, without_cluster};
 use pgherd_api::cluster::ClusterMember;
 use pgherd_api::explain::Explanation;
+use pgherd_api::probe::Survey;
 use pgherd_api::summary::{
     Answer, DEPARTED, DepartedMember, Level, PresentMember, Problem, SitesSummary, Summary,
     SummaryMember,
 };
-use pgherd_messages::member_survey::Survey;
-use pgherd_messages::store_manager::StoreStatus;
+use pgherd_membership::StoreStatus;
 use pgherd_types::{Instant, NodeStatus};
+use std::collections::BTreeMap;
 use std::time::Duration;
+
+/// The time of each member's latest departure in RFC 3339 format, by name. The member may have
+/// rejoined since.
+pub type Departures = BTreeMap<String, String>;
 
 pub struct Inputs<'a> {
     pub status: &'a NodeStatus,
@@ -39,7 +51,7 @@ pub struct Inputs<'a> {
 
 pub fn summary(inputs: &Inputs) -> Summary {
     let status = inputs.status;
-    let document = crate::cluster::document(status, inputs.now);
+    let document = crate::documents::cluster::document(status, inputs.now);
     let (Some((cluster, _)), Some(document)) = (&status.cluster, document) else {
         let (name, dcs) = (status.name.as_str(), &status.store);
         let cause = format!("{name} has not been able to read the cluster from {dcs}");

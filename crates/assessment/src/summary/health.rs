@@ -1,16 +1,16 @@
 //! Is the cluster healthy? A problem is critical if clients probably cannot write, or if there may
 //! be a split-brain.
 
+use super::Departures;
 use super::cluster_operation;
-use super::departures::Departures;
 use super::observed::{Observed, ObservedMember, names};
-use pgherd_api::assessment::conditions::Reported;
-use pgherd_api::assessment::size;
-use pgherd_api::assessment::synchronous::awaited;
+use crate::conditions::Reported;
+use crate::operation_progress::describe;
+use crate::size;
+use crate::synchronous::awaited;
+use pgherd_api::probe::Probe;
 use pgherd_api::summary::Level::{Critical, Warning};
 use pgherd_api::summary::{Answer, Level, Problem, Verdict};
-use pgherd_messages::member_survey::Probe;
-use pgherd_messages::operation_progress::describe;
 use pgherd_types::{SyncMode, err};
 use std::cmp::Reverse;
 

@@ -3,7 +3,7 @@
 
 use pgherd_api::explain::Explanation;
 use pgherd_api::summary::{Answer, Level, SiteLoss, SitesSummary, Verdict};
-use pgherd_messages::store_manager::{MemberState, MemberStatus, StoreStatus};
+use pgherd_membership::{MemberState, MemberStatus, StoreStatus};
 use pgherd_types::{Cluster, CrossSite, Error, Member, Settings, SyncMode, err};
 use std::collections::{BTreeMap, BTreeSet};
 

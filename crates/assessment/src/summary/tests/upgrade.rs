@@ -1,28 +1,14 @@
-//! The summary and the metrics during a major upgrade.
+//! The summary during a major upgrade.
 
 use super::*;
+use pgherd_testkit::status::upgrade;
 use pgherd_types::UpgradePhase::{self, *};
-use pgherd_types::{ClusterOperation, MemberProgress, Plan, Stage, Upgrade};
+use pgherd_types::{MemberProgress, Stage};
 
 /// pg2 is kept on the old version, and has stopped.
 fn upgrading(phase: UpgradePhase) -> Case {
     let mut case = Case::new().synchronous(SyncMode::On, 0, &["pg3"]);
-    case.cluster().operation = Some(ClusterOperation {
-        lineage: None,
-        restored: None,
-        id: 7,
-        plan: Plan::Upgrade(Upgrade {
-            phase,
-            from: 15,
-            to: 18,
-            leader: "pg1".into(),
-            standbys: vec!["pg3".into()],
-            kept: Some("pg2".into()),
-            estimate_ms: Some(200_000),
-            ..Upgrade::default()
-        }),
-        revision: None,
-    });
+    case.cluster().operation = Some(upgrade(phase));
     case.reports("pg2", json!({"state": "stopped"}))
 }
 
@@ -110,7 +96,7 @@ fn failures_during_an_upgrade_remain_visible() {
 }
 
 #[test]
-fn a_failing_script_is_a_warning_and_a_metric() {
+fn a_failing_script_is_a_warning() {
     let mut case = upgrading(Finishing);
     let leader = case.cluster().members.get_mut(&"pg1".into());
     leader.unwrap().doc.operation = Some(MemberProgress {
@@ -123,45 +109,5 @@ fn a_failing_script_is_a_warning_and_a_metric() {
     assert_eq!(
         (summary.level, ids(&summary)),
         (Warning, vec!["upgrade_failing"])
-    );
-
-    let mut series = |name: &str| {
-        case.status.name = name.into();
-        let text = crate::metrics::text(&case.status, None, None, NOW).unwrap();
-        let common = format!("scope=\"{}\",name=\"{name}\"", case.status.scope);
-        let lines = text
-            .lines()
-            .filter_map(|it| it.strip_prefix("pgherd_upgrade_"));
-        lines
-            .map(|it| it.replace(&common, ""))
-            .collect::<Vec<_>>()
-            .join("; ")
-    };
-    assert_eq!(
-        series("pg1"),
-        r#"phase{,phase="finishing"} 1; planned_stop{} 0; errors{} 1; kept_slot{,slot="pg2"} 1"#
-    );
-    assert!(series("pg2").contains("planned_stop{} 1; errors{} 0"));
-}
-
-#[test]
-fn the_age_of_a_phase_comes_from_its_event() {
-    let feed = EventFeed::default();
-    let event = json!({"time": "1970-01-01T00:00:10.000Z", "data": {"id": 7, "phase": "linking"}});
-    feed.push(Event {
-        id: EventId { term: 1, seq: 1 },
-        kind: "pgherd.upgrade.phase".into(),
-        text: event.to_string(),
-    });
-    let age = |phase| {
-        crate::summary::cluster_operation::phase_age(
-            &feed,
-            paused(phase).cluster(),
-            WallTime(70_000),
-        )
-    };
-    assert_eq!(
-        (age(Linking), age(Switching)),
-        (Some(Duration::from_secs(60)), None)
     );
 }

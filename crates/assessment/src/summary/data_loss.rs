@@ -1,7 +1,7 @@
 //! Could the loss of the primary lose acknowledged commits?
 
 use super::observed::{Observed, ObservedMember, Pause, names};
-use pgherd_api::assessment::size;
+use crate::size;
 use pgherd_api::summary::{Answer, Level, Verdict};
 use pgherd_types::{LocalCommits, SyncMode, UpgradePhase};
 

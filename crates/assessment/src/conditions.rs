@@ -1,6 +1,6 @@
 //! The conditions of all members, as `status`, `list` and `doctor` show them.
 
-use crate::summary::{Level, Problem};
+use pgherd_api::summary::{Level, Problem};
 use pgherd_conditions::member_key::{
     BACKUP_UNCONFIGURED, MEMBER_WARNING, PGBOUNCER_FAILING, backup_kind,
 };

@@ -49,7 +49,7 @@ fn of(slot: &SeenSlot) -> Slot {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::tests::{primary, server_of};
+    use pgherd_testkit::status::{primary, server_of};
     use pgherd_types::{Decoding, Lsn, PermanentSlot, SlotKind};
     use serde_json::json;
 

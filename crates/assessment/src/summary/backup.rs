@@ -1,8 +1,8 @@
 //! The part of the summary that concerns backups.
 
-use pgherd_api::assessment::conditions::Reported;
+use crate::conditions::Reported;
+use crate::operation_progress::timestamp;
 use pgherd_api::summary::{Answer, Level, Verdict};
-use pgherd_messages::operation_progress::timestamp;
 use pgherd_types::Cluster;
 
 /// Can the cluster be restored? `None` unless a member has a `backup` section.

@@ -2,8 +2,8 @@
 //! is corrected here for members that have failed but whose keys have not expired yet.
 
 use super::observed::{Observed, ObservedMember, Pause, names};
-use pgherd_api::assessment::conditions::Reported;
-use pgherd_api::assessment::store;
+use crate::conditions::Reported;
+use crate::store;
 use pgherd_api::explain::{ExplainedMember, Explanation};
 use pgherd_api::summary::{Answer, Level, Verdict};
 use pgherd_types::{Error, Upgrade, UpgradePhase, err};
@@ -102,7 +102,7 @@ fn obstacle(observed: &Observed) -> Option<String> {
     if let Some(obstacle) = observed.store.and_then(store::obstacle) {
         return Some(obstacle.to_owned());
     }
-    if let Some(obstacle) = crate::explain::write_obstacle(observed.status) {
+    if let Some(obstacle) = store::write_obstacle(observed.status) {
         return Some(obstacle);
     }
     if observed.standbys().next().is_none() {

@@ -1,10 +1,10 @@
 //! The cluster as the DCS and the probes show it together.
 
+use crate::operation_progress::{is_planned_stop, pausing_upgrade};
 use pgherd_api::cluster::ClusterMember;
+use pgherd_api::probe::Probe;
 use pgherd_api::status::{Status, StatusExtension};
-use pgherd_messages::member_survey::Probe;
-use pgherd_messages::operation_progress::{is_planned_stop, pausing_upgrade};
-use pgherd_messages::store_manager::StoreStatus;
+use pgherd_membership::StoreStatus;
 use pgherd_types::{Cluster, Member, NodeStatus, SyncKey, SyncName, Upgrade, UpgradePhase};
 use std::time::Duration;
 

@@ -1,12 +1,21 @@
-//! Conclusions about a cluster that both the REST API and the command line draw. Commands need them
-//! when they read the DCS directly, or when no database node responds.
+//! The one assessment of a cluster, without I/O. `pgherd status`, `doctor`, the REST API, the metrics
+//! and the web UI render its results, and the simulator compares them with the truth.
+//!
+//! - `node` judges one published status, and `documents` describes it.
+//! - `summary` judges the cluster, from that status and the other members' documents.
+//! - The other modules judge one subject each. Commands also use them when they read the DCS.
 
 pub mod conditions;
+pub mod documents;
 pub mod members;
+pub mod node;
+pub mod operation_progress;
+pub mod site_loss;
 pub mod store;
+pub mod summary;
 pub mod synchronous;
 
-use crate::summary::{Answer, Level, Problem, Summary, Verdict};
+use pgherd_api::summary::{Answer, Level, Problem, Summary, Verdict};
 use pgherd_membership::StoreStatus;
 use pgherd_types::Error;
 

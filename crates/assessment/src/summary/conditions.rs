@@ -1,7 +1,7 @@
 //! The members' conditions in the summary.
 
 use super::observed::{Observed, ObservedMember};
-use pgherd_api::assessment::conditions::{Reported, merge, of_member};
+use crate::conditions::{Reported, merge, of_member};
 use pgherd_api::summary::Advice;
 use pgherd_conditions::member_key::{ALL, MEMBER_WARNING, replaced_binary};
 use pgherd_types::{Condition, Error, Severity};

@@ -1,8 +1,8 @@
 //! The documents of `/cluster` and `/history`.
 
-use crate::status::{self, pending_parameters, tags};
-use pgherd_api::assessment::members::{MemberView, Position, members};
-use pgherd_api::assessment::synchronous::awaited;
+use super::status::{self, pending_parameters, tags};
+use crate::members::{MemberView, Position, members};
+use crate::synchronous::awaited;
 use pgherd_api::cluster::{
     ClusterExtension, ClusterMember, ClusterStatus, Failover, History, Lag, MemberExtension,
     ScheduledSwitchover, UNKNOWN,

@@ -1,17 +1,13 @@
-use super::assess::{Inputs, summary};
-use super::departures::{self, Departures};
-use crate::status::tests::{NOW, replica};
-use crate::store::tests::store;
+use super::{Departures, Inputs, summary};
 use pgherd_api::explain::{ExplainedMember, ExplainedReason, Explanation, LeaseWait};
+use pgherd_api::probe::{Probe, Survey};
 use pgherd_api::summary::Answer::{No, Unknown, Yes};
 use pgherd_api::summary::Level::{Critical, Warning};
 use pgherd_api::summary::{Answer, Level, Summary, Verdict};
-use pgherd_messages::events::{Event, EventFeed, EventId};
-use pgherd_messages::member_survey::{Probe, Survey};
-use pgherd_messages::store_manager::{self, StoreStatus};
-use pgherd_types::{
-    Cluster, ConfigKey, NodeStatus, Revision, SyncKey, SyncMode, SyncSeen, WallTime,
-};
+use pgherd_membership::{StoreProblem, StoreStatus};
+use pgherd_testkit::status::store;
+use pgherd_testkit::status::{NOW, replica};
+use pgherd_types::{Cluster, ConfigKey, NodeStatus, Revision, SyncKey, SyncMode, SyncSeen};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -340,7 +336,7 @@ fn a_replica_is_compared_with_a_standby_leader_that_accepts_no_sessions() {
     let replica = &mut cluster.members.get_mut(&"pg3".into()).unwrap().doc;
     replica.receive_lsn = Some(cluster.status.optime);
     (replica.state, replica.replication_state) = ("starting".into(), Some("streaming".into()));
-    let listed = pgherd_api::assessment::members::members(cluster, SyncMode::Off).remove(2);
+    let listed = crate::members::members(cluster, SyncMode::Off).remove(2);
     assert_eq!(listed.behind.unwrap().receive.lag_bytes, Some(5000));
     assert_eq!(listed.state, "starting");
 }
@@ -368,18 +364,11 @@ fn the_upstream_is_reported_by_the_standby_or_by_its_source() {
 }
 
 #[test]
-fn a_departed_member_is_reported_until_it_rejoins_or_for_half_an_hour() {
-    let feed = EventFeed::default();
-    for (seq, name, minute) in [(1, "old", 10), (2, "pg3", 40), (3, "pg4", 40)] {
-        let time = format!("1970-01-01T00:{minute}:00Z");
-        feed.push(Event {
-            id: EventId { term: 1, seq },
-            kind: "pgherd.member.lost".into(),
-            text: json!({"time": time, "data": {"member": name}}).to_string(),
-        });
-    }
+fn a_departed_member_is_reported_until_it_rejoins() {
     let mut case = Case::new();
-    case.departures = departures::recent(&feed, WallTime(41 * 60 * 1000));
+    case.departures = ["pg3", "pg4"]
+        .map(|name| (name.into(), String::new()))
+        .into();
     let summary = case.summary();
     assert_eq!(ids(&summary), ["member_departed"]);
     assert_eq!((summary.level, summary.members.len()), (Warning, 4));
@@ -422,7 +411,7 @@ fn no_failover_is_promised_if_the_quorum_depends_on_the_machine_of_the_primary()
 #[test]
 fn a_store_that_cannot_be_written_is_the_first_problem_and_prevents_a_failover() {
     let mut full = store(VOTERS, &[]);
-    full.problems = vec![store_manager::StoreProblem::critical("store_full", "full")];
+    full.problems = vec![StoreProblem::critical("store_full", "full")];
     for status in [store(VOTERS, &["pg1", "w1"]), full] {
         let (case, cause) = (Case::new().unreachable("pg1"), status.problems[0].clone());
         let mut case = case.with_store(status);

@@ -1,14 +1,10 @@
 //! The part of the summary that concerns a cluster operation.
 
 use super::observed::Observed;
-use crate::cluster_operation::upgrade_document;
-use pgherd_api::events::CloudEvent;
+use crate::documents::upgrade;
+use crate::operation_progress::{active_upgrade, describe, pausing_upgrade, upgrade_errors};
 use pgherd_api::summary::{Level, OperationSummary, Problem};
-use pgherd_messages::events::EventFeed;
-use pgherd_messages::operation_progress::{
-    active_upgrade, describe, pausing_upgrade, upgrade_errors,
-};
-use pgherd_types::{Cluster, RestorePhase, UpgradePhase, WallTime, err};
+use pgherd_types::{Cluster, RestorePhase, UpgradePhase, err};
 use std::time::Duration;
 
 /// No phase of the pause takes this long, apart from `pg_upgrade` itself.
@@ -17,25 +13,10 @@ const PAUSED_PHASE_MAX: Duration = Duration::from_secs(300);
 const ESTIMATE_FACTOR: u32 = 5;
 const UNCONFIRMED_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// How long the upgrade has been in its phase. The DCS has no timestamp, so it is taken from the
-/// event log; `None` if this agent did not see the phase begin.
-pub fn phase_age(feed: &EventFeed, cluster: &Cluster, now: WallTime) -> Option<Duration> {
-    let (id, phase) = (
-        cluster.operation.as_ref()?.id,
-        active_upgrade(cluster)?.phase,
-    );
-    let newest = feed.newest(1, |event| event.kind == "pgherd.upgrade.phase");
-    let event: CloudEvent = serde_json::from_str(&newest.first()?.text).ok()?;
-    let began = event.time.parse::<jiff::Timestamp>().ok()?;
-    let age = u64::try_from(now.0 - began.as_millisecond()).ok()?;
-    (event.data["id"] == id && event.data["phase"] == phase.as_str())
-        .then(|| Duration::from_millis(age))
-}
-
 pub fn summary(cluster: &Cluster) -> Option<OperationSummary> {
     Some(OperationSummary {
         text: describe(cluster)?.into(),
-        upgrade: upgrade_document(cluster).map(Into::into),
+        upgrade: upgrade::document(cluster).map(Into::into),
     })
 }
 

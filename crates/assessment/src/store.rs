@@ -1,7 +1,8 @@
 //! The managed store in the summary. Its health comes from `StoreStatus` and is not judged again.
 
-use crate::summary::{Answer, Level, Problem, StoreSummary, Verdict};
+use pgherd_api::summary::{Answer, Level, Problem, StoreSummary, Verdict};
 use pgherd_membership::{MemberState, StoreStatus};
+use pgherd_types::NodeStatus;
 
 /// Critical problems with which the store has a quorum, but cannot write the leader lock.
 const REJECTS_WRITES: [&str; 2] = ["store_full", "store_corrupt"];
@@ -48,6 +49,11 @@ pub fn election_obstacle(status: &StoreStatus, leader: &str) -> Option<String> {
     let lost_quorum = || format!("the store would lose its quorum with the machine of {leader}");
     let present = obstacle(status).map(str::to_owned);
     present.or_else(|| depends_on(status, leader).then(lost_quorum))
+}
+
+/// No member could acquire the leader lock.
+pub fn write_obstacle(status: &NodeStatus) -> Option<String> {
+    (status.dcs_survey.refuses_writes).then(|| format!("{} refuses writes", status.store))
 }
 
 /// Whether the store loses its quorum if this member's machine fails.

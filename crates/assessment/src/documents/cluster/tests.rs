@@ -1,7 +1,7 @@
 //! The texts of `/cluster` and `/history`.
 
 use super::*;
-use crate::status::tests::{NOW, cluster, measure_lag, replica};
+use pgherd_testkit::status::{NOW, cluster, measure_lag, replica};
 use pgherd_types::{
     FailoverKey, HistoryRow, Lsn, MemberDoc, RestartRequest, Role, ScheduledRestart, SyncKey,
     SyncMode, SyncSeen, Timeline, WallTime,

@@ -1,0 +1,8 @@
+//! Builds the REST API's documents from a published status. The summary is made from them, so the
+//! simulator needs them too.
+
+pub mod cluster;
+pub mod server_time;
+mod slots;
+pub mod status;
+pub mod upgrade;
