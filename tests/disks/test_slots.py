@@ -12,7 +12,7 @@ import pytest
 from harness.clients import Pacing, Target, Writers, create_ledger, missing_rows
 from harness.cluster import Cluster
 from harness.config import Config
-from harness.disks import Disk
+from harness.disks import MemoryDisk
 from harness.node import Node
 from harness.paths import save_logs
 from harness.products import Product
@@ -33,7 +33,7 @@ def small_cluster(home: Path, pgherd: Product, parameters: Config | None = None,
     cluster = Cluster(home, [pgherd] * 3, DYNAMIC | dynamic | {"postgresql": postgresql})
     with contextlib.ExitStack() as stack:
         for node in cluster.nodes:
-            disk = stack.enter_context(Disk(node.home / "disk", DISK_BYTES))
+            disk = stack.enter_context(MemoryDisk(node.home / "disk", DISK_BYTES))
             node.data_dir = disk.path / "data"
             stack.callback(save_logs, disk.path, node.home / "disk-logs")
         stack.enter_context(cluster).start()
@@ -101,6 +101,7 @@ def is_critical(node: Node) -> bool:
     return any("slot_invalidated" in name and "critical" in name for name in node.rest.metrics())
 
 
+@pytest.mark.smoke
 def test_a_stopped_consumer_loses_its_slot_and_writes_continue(scratch_dir: Path, pgherd: Product) -> None:
     with small_cluster(scratch_dir, pgherd, invalidate_lagging_slots=True) as (cluster, _):
         primary = add_stopped_consumer(cluster)
