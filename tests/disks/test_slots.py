@@ -184,7 +184,7 @@ def test_a_full_primary_resumes_once_the_archive_returns(scratch_dir: Path, pghe
         def write_until_a_start_fails() -> bool:
             with contextlib.suppress(psycopg.Error):
                 write_segment(primary)
-            return "could not archive WAL from the full volume" in primary.log_file.read_text()
+            return free_segments(primary) == 0 and bool(primary.events("operation.failed"))
 
         wait_until("the volume stays full", write_until_a_start_fails, 240)
         available.touch()
