@@ -1,7 +1,6 @@
 """A consumer, a member or the archive stops, and WAL accumulates on small volumes."""
 
 import contextlib
-import os
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,9 +16,9 @@ from harness.node import Node
 from harness.paths import save_logs
 from harness.products import Product
 from harness.wait import wait_until
+from harness.wal import SEGMENT_BYTES, free_segments, write_segment, write_wal
 
 DISK_BYTES = 600 << 20
-SEGMENT_BYTES = 16 << 20
 SEGMENTS_PER_DISK = DISK_BYTES // SEGMENT_BYTES
 PARAMETERS = {"max_wal_size": "64MB", "min_wal_size": "32MB", "wal_keep_size": "32MB", "wal_level": "logical"}
 DYNAMIC = {"ttl": 20, "loop_wait": 2, "retry_timeout": 5, "synchronous_mode": True, "failover_consumer_slots": True}
@@ -49,28 +48,6 @@ def wait_for_writes(cluster: Cluster, writers: Writers) -> Node:
     start = time.monotonic()
     acks = wait_until("a write is acknowledged", lambda: writers.acks(since=start), 120)
     return next(node for node in cluster.nodes if node.name == acks[-1].target)
-
-
-def free_segments(node: Node) -> int:
-    usage = os.statvfs(node.data_dir)
-    return usage.f_bavail * usage.f_frsize // SEGMENT_BYTES
-
-
-def write_segment(primary: Node) -> None:
-    primary.query("SELECT pg_logical_emit_message(false, 'test', ''), pg_switch_wal()")
-
-
-def write_wal(primary: Node, segments: int, *, sparing: list[Node]) -> None:
-    """Waits for disk space on these members, so that the result does not depend on the machine's speed."""
-    for _ in range(segments):
-        wait_until(f"{sparing} have disk space", lambda: all(free_segments(node) >= 2 for node in sparing), 60)
-        write_segment(primary)
-        wait_for_replay(primary)
-
-
-def wait_for_replay(primary: Node) -> None:
-    end = primary.scalar("SELECT pg_current_wal_flush_lsn()::text")
-    wait_until("the standbys replay the WAL", lambda: primary.scalar(f"SELECT bool_and(replay_lsn >= '{end}') IS NOT FALSE FROM pg_stat_replication"))
 
 
 def fill_until_a_promotion_fails(cluster: Cluster) -> None:

@@ -262,8 +262,9 @@ class Workload:
         self._cluster = cluster
         self.batch, self.two_phase = Batch(cluster.nodes), TwoPhaseCommit(cluster.nodes)
         self.reports = {node: Report(node, phase) for phase, node in enumerate(cluster.nodes)}
-        others = (kind(cluster.nodes) for kind in (Transfers, BulkLoad, LogicalConsumer, UnloggedWrites, SecondDatabase))
-        self._jobs: list[Job] = [*others, self.batch, self.two_phase, *self.reports.values()]
+        self._consumer = LogicalConsumer(cluster.nodes)
+        others = (kind(cluster.nodes) for kind in (Transfers, BulkLoad, UnloggedWrites, SecondDatabase))
+        self._jobs: list[Job] = [*others, self._consumer, self.batch, self.two_phase, *self.reports.values()]
 
     def __enter__(self) -> Self:
         primary = self._cluster.wait_healthy(TIMEOUT)
@@ -288,6 +289,11 @@ class Workload:
             job.request_stop()
         for job in self._jobs:
             job.stop()
+
+    def stop_consumer(self) -> None:
+        """Abandons the logical slot. `verify` then expects no progress from its consumer."""
+        self._consumer.stop()
+        self._jobs.remove(self._consumer)
 
     def counts(self) -> dict[str, int]:
         return {job.label: sum(other.count for other in self._jobs if other.label == job.label) for job in self._jobs}
