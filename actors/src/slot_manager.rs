@@ -4,7 +4,9 @@ use crate::conditions::server::{FailingOrders, SLOTS_NOT_UPDATED};
 use actix::prelude::*;
 use pgherd_messages::coordinator::SlotsAligned;
 use pgherd_messages::slot_manager::AlignSlots;
-use pgherd_postgres::{Postgres, align_slots, free_full_volume, invalidate_slots};
+use pgherd_postgres::{
+    Postgres, align_slots, free_full_volume, invalidate_slots, remove_released_wal,
+};
 use pgherd_process::task::spawn_blocking;
 use pgherd_types::{Instant, Result, ResultExt, SlotReport, SlotTarget, err};
 use std::sync::Arc;
@@ -76,7 +78,11 @@ async fn align(
     if let Some(bytes) = target.wal_limit {
         invalidate_slots(server, bytes);
     }
-    align_slots(server, target, || in_time(fence)).await
+    let report = align_slots(server, target, || in_time(fence)).await?;
+    if target.needs_checkpoint {
+        remove_released_wal(server);
+    }
+    Ok(report)
 }
 
 /// False once the lease has expired.

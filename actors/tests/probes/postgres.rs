@@ -410,6 +410,7 @@ async fn slots_are_created_advanced_and_dropped_independently() {
         release: [].into(),
         wal_limit: None,
         frees_wal: false,
+        needs_checkpoint: false,
         changes: vec![
             SlotChange::Drop {
                 name: name("unwanted"),

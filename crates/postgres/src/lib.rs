@@ -55,7 +55,7 @@ pub use operations::copy_slots::{check_slot_copy, copy as copy_slots};
 pub use operations::follow::follow;
 pub use operations::full_volume::free_space as free_full_volume;
 pub use operations::initdb::INITDB_FORBIDDEN;
-pub use operations::invalidate_slots::begin as invalidate_slots;
+pub use operations::invalidate_slots::{begin as invalidate_slots, remove_released_wal};
 pub use operations::pg_rewind::REWIND_FORBIDDEN;
 pub use operations::promote::{forget_promotion, pre_promote, promote, promotion_is_unfinished};
 pub use operations::remote_site::check_remote_site;

@@ -244,6 +244,8 @@ pub struct SlotTarget {
     pub wal_limit: Option<u64>,
     /// Remove the WAL that nothing needs, without waiting for a restartpoint.
     pub frees_wal: bool,
+    /// The changes release WAL, which only a checkpoint removes.
+    pub needs_checkpoint: bool,
 }
 
 impl SlotTarget {

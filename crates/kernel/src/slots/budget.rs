@@ -127,6 +127,7 @@ pub(super) fn enforce(
         if is_useful && slot.managed && !slot.active && is_own(view, cluster, running, slot) {
             target.changes.retain(|change| change.slot() != slot.name);
             target.changes.push(release(running, slot));
+            target.needs_checkpoint = true;
         }
     }
 }

@@ -42,6 +42,16 @@ pub fn begin(server: &Arc<Postgres>, bytes: u64) {
     });
 }
 
+/// Runs a checkpoint in the background, after the agent has advanced or dropped a slot instead.
+pub fn remove_released_wal(server: &Arc<Postgres>) {
+    let server = server.clone();
+    tokio::spawn(async move {
+        if let Err(cause) = checkpoint(&server, |_| ()).await {
+            log::warn!("could not remove the WAL that a replication slot has released: {cause}");
+        }
+    });
+}
+
 async fn invalidate(server: &Arc<Postgres>, limit: SlotLimit) -> Result<()> {
     let session = queries::open(server).await?;
     // The decision may be based on an observation from before the last invalidation.

@@ -48,6 +48,7 @@ fn target(view: &View) -> SlotTarget {
 /// PostgreSQL's limit in GB, and the slots that are advanced or dropped.
 fn steps(case: Case, slots: &[(&str, u64)]) -> (Option<u64>, String) {
     let target = target(&view(case, slots));
+    assert_eq!(target.needs_checkpoint, !target.changes.is_empty());
     let names = target.changes.iter().map(SlotChange::slot).collect();
     (target.wal_limit.map(|bytes| bytes / GB), names)
 }
