@@ -42,8 +42,15 @@ async fn archive(server: Arc<Postgres>, status: Arc<ArcSwap<NodeStatus>>) {
         unarchived_wal::dir(&server).display()
     );
     loop {
-        let (server, follows) = (server.clone(), follows_leader(&status.load()));
-        let result = on_thread(move |_| archive_backlog_with_command(&server, follows)).await;
+        let (server, status) = (server.clone(), status.load_full());
+        let result = on_thread(move |_| {
+            let rows = status
+                .cluster()
+                .and_then(|cluster| cluster.history.as_ref());
+            let history = Vec::from_iter(rows.into_iter().flatten().map(|row| row.timeline));
+            archive_backlog_with_command(&server, follows_leader(&status), &history)
+        })
+        .await;
         let interval = result.as_ref().map_or(RETRY_INTERVAL, |()| INTERVAL);
         WAL_NOT_ARCHIVED.set_for("archive", result.err().map(|e| e.with_hint(&hint)));
         sleep(interval).await;

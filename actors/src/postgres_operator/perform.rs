@@ -3,7 +3,7 @@
 use super::upgrade::{self, UpgradeLinks};
 use crate::backup_keeper::on_thread;
 use pgherd_backup::{check_restore, run_restore_step, switch_wal};
-use pgherd_postgres::operations::unarchived_wal::leave_copied_to_source;
+use pgherd_postgres::operations::unarchived_wal::{leave_copied_to_source, return_waiting};
 use pgherd_postgres::{
     OperationControl, Outcome, Postgres, bootstrap, check_remote_site, check_slot_copy,
     clone_by_basebackup, clone_from, copy_slots, follow, free_full_volume, pre_promote, promote,
@@ -25,6 +25,12 @@ pub(super) async fn perform(
         }
         if starts(operation) || matches!(operation, Operation::Promote { .. }) {
             free_full_volume(server);
+        }
+        if matches!(
+            operation,
+            Operation::StartPrimary | Operation::Promote { .. }
+        ) {
+            return_waiting(server);
         }
         // An operator may have restored the data directory while the agent was running.
         if starts(operation) && !server.archive_is_suspended() {

@@ -18,8 +18,8 @@ use pgherd_postgres::server::entries::is_wal;
 use pgherd_postgres::server::{Postgres, archive_status, files};
 use pgherd_postgres::slots::state_file;
 use pgherd_postmaster::find_postmaster;
+use pgherd_types::Timeline;
 use std::collections::BTreeSet;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// With less free space, in segments, a server may be unable to start or to be promoted.
@@ -52,7 +52,7 @@ fn owner(server: &Postgres) -> Outcome<Owner> {
 /// Preserves the waiting segments of a former primary, or limits those of a primary. This does not
 /// access the repository, which may hang.
 pub fn protect(server: &Postgres) -> Outcome<()> {
-    if archive_status::ready_segments(&server.options.data_dir).is_empty() {
+    if archive_status::ready(&server.options.data_dir).is_empty() {
         return Ok(());
     }
     if owner(server)? == Owner::Primary {
@@ -115,15 +115,25 @@ pub fn archive(server: &Postgres, control: &OperationControl) -> Outcome<()> {
     free_volume(server, control)
 }
 
-/// Archives the backlog with the user's command. The segments in `pg_wal` are included only if
-/// another member is the leader, or if the volume is too full for a start.
-pub fn archive_with_command(server: &Postgres, follows_leader: bool) -> Outcome<()> {
-    let is_full = pgherd_disks::reserve::is_needed(&server.options.data_dir.join("pg_wal"));
-    let mut names = names(server, follows_leader || is_full)?;
+/// Archives the backlog with the user's command. Files that wait in `pg_wal` are included only if
+/// another member is the leader, or if the volume is too full for a start. `history` has the
+/// timelines that the cluster has continued; the history file of any other would mislead a recovery.
+pub fn archive_with_command(
+    server: &Postgres,
+    follows_leader: bool,
+    history: &[Timeline],
+) -> Outcome<()> {
+    let dir = &server.options.data_dir;
+    let includes_waiting = follows_leader || pgherd_disks::reserve::is_needed(&dir.join("pg_wal"));
+    let mut names = names(server, includes_waiting)?;
+    names.retain(|name| {
+        (includes_waiting || !archive_status::path(dir, name, "ready").exists())
+            && ready_wal::history_timeline(name).is_none_or(|timeline| history.contains(&timeline))
+    });
     if names.is_empty() || owner(server)? == Owner::Operation {
         return Ok(());
     }
-    let push = |file: &Path, name: &str| ready_wal::archive_segment(server, file, name);
+    let push = |file: &Path, name: &str| ready_wal::archive_file(server, file, name);
     archive_all(server, &names, &push).inspect_err(|_| {
         // After a power loss, the oldest segments may have been archived without being marked.
         names.reverse();
@@ -167,11 +177,8 @@ fn archive_file(server: &Postgres, name: &str, push: Push<'_>) -> Outcome<()> {
         unarchived_wal::dir(server).join(name),
     );
     let is_ready = files::exists(&archive_status::path(dir, name, "ready"))?;
-    let original = dir.join("pg_wal").join(name);
     let file = match owner(server)? {
-        Owner::Primary if is_ready || is_same_file(&saved, &original)? => {
-            return remove_entry(&saved);
-        }
+        Owner::Primary if is_ready => return remove_entry(&saved),
         // Until a restore has ended that timeline, a promotion may archive a file of this name.
         _ if name.ends_with(".partial")
             && timeline_files::newest_real(dir) <= timeline_in(name) =>
@@ -179,7 +186,7 @@ fn archive_file(server: &Postgres, name: &str, push: Push<'_>) -> Outcome<()> {
             return Ok(());
         }
         _ if files::exists(&saved)? => saved.clone(),
-        Owner::Agent if is_ready => original,
+        Owner::Agent if is_ready => dir.join("pg_wal").join(name),
         _ => return Ok(()),
     };
     if !is_recycled(&file, name)? {
@@ -187,12 +194,6 @@ fn archive_file(server: &Postgres, name: &str, push: Push<'_>) -> Outcome<()> {
     }
     archive_status::mark_done(dir, name)?;
     remove_entry(&saved)
-}
-
-/// A primary that still has the original of a link has archived it, or will.
-fn is_same_file(link: &Path, original: &Path) -> Outcome<bool> {
-    let both = files::metadata(link)?.zip(files::metadata(original)?);
-    Ok(both.is_some_and(|(a, b)| (a.dev(), a.ino()) == (b.dev(), b.ino())))
 }
 
 /// A server that has become the primary again reuses a linked segment after archiving it.

@@ -241,7 +241,11 @@ pub(crate) fn parameters(
     // The waiting segments of a former primary get a second link (`operations/unarchived_wal.rs`).
     let archives_itself =
         is_primary || all.get("archive_mode").is_some_and(|mode| mode == "always");
-    if !archives_itself && !archive_status::ready_segments(dir).is_empty() {
+    if !archives_itself
+        && archive_status::ready(dir)
+            .iter()
+            .any(|name| !name.ends_with(".history"))
+    {
         all.insert("wal_recycle".to_owned(), "off".to_owned());
     }
     // A staged directory is configured with the paths it will have once it is installed.

@@ -38,12 +38,10 @@ pub(crate) struct Report {
 /// timeline.
 pub(crate) fn archive(
     server: &Postgres,
-    skips_segments: bool,
     known: impl Fn(Timeline) -> bool,
     control: &OperationControl,
 ) -> Outcome<Report> {
-    let mut files = ready(&server.options.data_dir);
-    files.retain(|file| !skips_segments || file.contains('.'));
+    let files = ready(&server.options.data_dir);
     if files.is_empty() || !is_archiving_on(server)? {
         return Ok(Report::default());
     }
@@ -114,12 +112,12 @@ pub(crate) fn has_primary_command(server: &Postgres) -> bool {
         && !setting("archive_command").trim().is_empty()
 }
 
-/// Archives a segment in `pg_wal` or a preserved one. The former needs no disk space.
-pub fn archive_segment(server: &Postgres, file: &Path, name: &str) -> Outcome<()> {
+/// Archives a file in `pg_wal` or a preserved one. The former needs no disk space.
+pub fn archive_file(server: &Postgres, file: &Path, name: &str) -> Outcome<()> {
     if !has_primary_command(server) {
         bail!("archive_command is no longer in use");
     }
-    if system_id_in(file)? != Some(system_id(server)?.0) {
+    if !name.contains('.') && system_id_in(file)? != Some(system_id(server)?.0) {
         bail!("{name} belongs to another database system");
     }
     let command = shell::setting(server, "archive_command")?;
@@ -265,7 +263,7 @@ fn log_report(report: &Report) {
 }
 
 /// The timeline of a history file; `None` for any other file.
-fn history_timeline(file: &str) -> Option<Timeline> {
+pub fn history_timeline(file: &str) -> Option<Timeline> {
     u32::from_str_radix(file.strip_suffix(".history")?, 16)
         .ok()
         .map(Timeline)

@@ -136,9 +136,12 @@ fn rewind_intact(
 ) -> Outcome<()> {
     config_files::write(server, Recovery::Keep)?;
     let is_saved = unarchived_wal::save_waiting(server);
-    if !is_saved || server.options.backup.is_none() {
-        let known = |timeline: Timeline| source_state.has_timeline(timeline);
-        ready_wal::archive(server, is_saved, known, control)?;
+    if !is_saved {
+        ready_wal::archive(
+            server,
+            |timeline: Timeline| source_state.has_timeline(timeline),
+            control,
+        )?;
     }
     let dir = &server.options.data_dir;
     let data = control_file(server)?.control_data(dir, major_version(dir).unwrap_or_default())?;

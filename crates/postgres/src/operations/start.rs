@@ -188,8 +188,9 @@ fn start_own_replica(
     }
     config_files::set_standby_signal(server, dir, true)?;
     config_files::write(server, Recovery::Standby(upstream))?;
-    if upstream.is_some() {
-        unarchived_wal::link_waiting(server);
+    // The first restartpoint would remove them.
+    if !unarchived_wal::waiting(server).is_empty() {
+        unarchived_wal::save_waiting(server);
     }
     let flush_options = flush::first_start(server, control_data::major_version(dir));
     let start = |overrides: &BTreeMap<String, String>| {

@@ -47,9 +47,13 @@ fn can_archive(server: &Postgres) -> bool {
     }
 }
 
-/// The segments in `pg_wal` that the agent could archive, the oldest first.
+/// The files in `pg_wal` that the agent could archive, the oldest first. With the section `backup`
+/// these are only segments.
 pub fn waiting(server: &Postgres) -> Vec<String> {
-    let ready = archive_status::ready_segments(&server.options.data_dir);
+    let ready = match server.options.backup {
+        Some(_) => archive_status::ready_segments(&server.options.data_dir),
+        None => archive_status::ready(&server.options.data_dir),
+    };
     match !ready.is_empty() && can_archive(server) {
         true => ready,
         false => Vec::new(),
@@ -78,8 +82,8 @@ pub fn save(server: &Postgres, file: &Path, name: &str) -> Outcome<()> {
     }
 }
 
-/// Called before the data directory of a stopped server is changed. Returns whether the agent
-/// will archive all waiting segments.
+/// Called before the data directory of a stopped server is changed, or started as a standby. Returns
+/// whether the agent will archive all waiting segments.
 pub fn save_waiting(server: &Postgres) -> bool {
     stop_background_archiver(server);
     let (names, wal) = (waiting(server), server.options.data_dir.join("pg_wal"));
@@ -89,15 +93,11 @@ pub fn save_waiting(server: &Postgres) -> bool {
     saved.inspect_err(|e| log::warn!("{e}")).is_ok() && can_archive(server)
 }
 
-/// Called before a former primary follows another member, because its first restartpoint may precede
-/// `backup/backlog.rs`. Copies are left to that module, so that they do not delay the start.
-pub(crate) fn link_waiting(server: &Postgres) {
-    let _one_writer = SAVING.lock();
+/// Called before a start as the primary or a promotion, after which PostgreSQL archives the waiting
+/// files itself.
+pub fn return_waiting(server: &Postgres) {
     for name in waiting(server) {
-        let link = dir(server).join(&name);
-        if make_parents(&link, server.options.run_as).is_ok() {
-            let _ = fs::hard_link(server.options.data_dir.join("pg_wal").join(name), link);
-        }
+        let _ = remove_entry(&dir(server).join(name));
     }
 }
 

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The sorted names of the existing files with the status `.ready`.
-pub(crate) fn ready(data_dir: &Path) -> Vec<String> {
+pub fn ready(data_dir: &Path) -> Vec<String> {
     let wal = data_dir.join("pg_wal");
     let entries = readable_entries(wal.join("archive_status"));
     let name = |entry: fs::DirEntry| {
