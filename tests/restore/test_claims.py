@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from harness.config import Config
 from harness.disks import MemoryDisk
 from harness.processes import unprivileged
 from harness.products import Product
@@ -168,6 +169,21 @@ def test_a_switchover_during_the_expiry_does_not_fail_the_backup(cluster: Backup
     cluster.switch_over()
     wait_until("the expiry is cancelled", lambda: "expiry of old backups was interrupted" in former.log())
     assert "the backup has failed" not in former.log()
+
+
+@pytest.mark.smoke
+def test_a_new_primary_does_not_deny_the_backup(scratch_dir: Path, pgherd: Product) -> None:
+    with BackupCluster(scratch_dir, pgherd, ASYNCHRONOUS, 2) as cluster:
+        (successor,) = cluster.others(cluster.bootstrap())
+        successor.binaries.hold("info")
+        cluster.switch_over()
+
+        def verdict() -> Config:
+            return successor.rest.get("/summary").json()["backups"]
+
+        assert verdict()["answer"] == "unknown" and "has not read the repository yet" in verdict()["text"]
+        successor.binaries.release("info")
+        wait_until("the backup is reported", lambda: verdict()["answer"] == "yes")
 
 
 def test_a_demoted_cluster_archives_its_last_segment(single: BackupCluster) -> None:

@@ -72,6 +72,7 @@ impl BackupKeeper {
             recoverable_from: survey
                 .and_then(|it| Some(it.usable.as_ref().and(it.ranges.last())?.0)),
             running: self.attempts.running(),
+            is_surveyed: survey.is_some(),
             ..BackupReport::default()
         };
         self.publish_findings();

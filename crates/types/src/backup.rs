@@ -33,6 +33,9 @@ pub struct BackupReport {
     pub recoverable_from: Option<WallTime>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub running: Option<BackupKind>,
+    /// The primary has read the repository in this term, so a missing `latest` means none.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_surveyed: bool,
 
     /// The agent knows restores without a primary, to the end of the WAL, and corrections.
     pub knows_all_restores: bool,

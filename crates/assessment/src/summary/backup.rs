@@ -15,6 +15,7 @@ pub fn verdict(cluster: &Cluster, conditions: &[Reported]) -> Option<Verdict> {
         .leader_member()
         .and_then(|it| it.doc.backup.as_ref());
     let latest = report.and_then(|it| it.latest.as_ref());
+    let is_surveyed = report.is_some_and(|report| report.is_surveyed);
     let running = report.and_then(|it| it.running);
     let mut own = conditions.iter().filter(|it| it.concerns_backups());
     let problem = own.find_map(Reported::problem);
@@ -32,7 +33,9 @@ pub fn verdict(cluster: &Cluster, conditions: &[Reported]) -> Option<Verdict> {
             Answer::No,
             "the current data cannot be restored until the next backup".to_owned(),
         ),
-        (None, ..) if running.is_some() => (Answer::No, "the first backup is running".to_owned()),
+        (None, ..) if running.is_some() && is_surveyed => {
+            (Answer::No, "the first backup is running".to_owned())
+        }
         (None, _, Some(problem)) => {
             return Some(Verdict::new(level, Answer::Unknown, problem.text));
         }
@@ -40,9 +43,10 @@ pub fn verdict(cluster: &Cluster, conditions: &[Reported]) -> Option<Verdict> {
             Answer::Unknown,
             "not known without a primary; pgherd backup list reads the repository".to_owned(),
         ),
+        (None, ..) if is_surveyed => (Answer::No, "the repository has no backup".to_owned()),
         (None, ..) => (
             Answer::Unknown,
-            "no primary has reported a backup".to_owned(),
+            "the primary has not read the repository yet; pgherd backup list does".to_owned(),
         ),
     };
     Some(Verdict::new(level, answer, text))
