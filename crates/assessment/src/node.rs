@@ -2,8 +2,13 @@
 //! use these functions.
 
 use crate::synchronous;
-use pgherd_types::{Instant, NodeStatus, RunningServer, ServerPhase};
+use pgherd_types::{
+    Instant, LocalCommits, NodeStatus, RunningServer, ServerPhase, StandbyNames, WalSender,
+};
 use std::time::Duration;
+
+/// A commit that waits longer for a connected standby counts as blocked.
+const COMMIT_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// True if this node is the leader. Becomes false as soon as the lease expires.
 pub fn leads(status: &NodeStatus, now: Instant) -> bool {
@@ -43,6 +48,8 @@ pub fn serves_reads(status: &NodeStatus, now: Instant) -> bool {
     status.phase == ServerPhase::Running
         && server(status, now).is_some_and(|server| server.in_recovery && !server.is_broken)
         && !status.lacks_wal
+        && !status.has_abandoned_data
+        && !status.is_unverified
         && !status.tags.noloadbalance
 }
 
@@ -74,4 +81,33 @@ pub fn lag(status: &NodeStatus, server: &RunningServer, stage: WalStage) -> u64 
         (None, _) => u64::MAX,
     };
     known_locally.max(cluster.leader_position().ahead_of(position).min(limit))
+}
+
+/// Why commits on this primary do not complete, if they wait for a synchronous standby. The first
+/// cause also applies while no client is committing.
+pub fn blocked_commits(status: &NodeStatus, now: Instant) -> Option<String> {
+    let primary = server(status, now).filter(|server| !server.in_recovery)?;
+    let required = StandbyNames::read(&primary.sync.names).number as usize;
+    let can_acknowledge = |sender: &&WalSender| {
+        matches!(sender.sync_state.as_str(), "sync" | "quorum") && sender.state == "streaming"
+    };
+    let connected = primary.walsenders.iter().filter(can_acknowledge).count();
+    if connected < required && !LocalCommits::is_local(&primary.sync.commit) {
+        return Some(match connected {
+            0 => "no synchronous standby is streaming".to_owned(),
+            _ => format!("only {connected} of {required} synchronous standbys are streaming"),
+        });
+    }
+    let waited = (status.postgres.as_ref()?.observed_at).since(status.commits_wait_since?);
+    (waited >= COMMIT_WAIT_MAX).then(|| {
+        let seconds = waited.as_secs();
+        format!("a synchronous standby has not acknowledged a commit for {seconds} s")
+    })
+}
+
+/// Whether the DCS is unreachable, or a read that should have completed is missing.
+pub fn cluster_is_outdated(status: &NodeStatus, now: Instant) -> bool {
+    let age_max = status.settings.loop_wait + status.settings.retry_timeout;
+    let read_at = status.cluster.as_ref().map(|(_, read_at)| *read_at);
+    dcs_unavailable(status) || read_at.is_none_or(|read_at| now.since(read_at) > age_max)
 }

@@ -106,5 +106,37 @@ pub fn precedes_restore(view: &View) -> bool {
         && !planted!(view, RestoredTimelineIgnored)
 }
 
+/// Whether queries on this standby can see, now or after replay, commits that the cluster has
+/// abandoned. This is
+/// independent of any repair, which maintenance mode or the settings may prevent.
+pub fn has_abandoned_data(view: &View) -> bool {
+    let standby = view.serving().filter(|server| server.in_recovery);
+    view.cluster
+        .get()
+        .zip(standby)
+        .is_some_and(|(cluster, standby)| {
+            precedes_restore(view)
+                || divergence::from_source(standby).is_some()
+                || divergence::is_past_fork(view, cluster, standby)
+        })
+}
+
+/// Whether this standby is not streaming, and is on another timeline than the primary without proof
+/// that its WAL is part of the history. Its end may be unknown, or its timeline pruned from `history`.
+pub fn is_unverified(view: &View) -> bool {
+    let unverified = || {
+        let standby = view
+            .serving()
+            .filter(|server| server.in_recovery && !server.streaming)?;
+        let (cluster, ours) = (view.cluster.get()?, standby.timeline?);
+        let leader = cluster.running_primary()?;
+        let mut rows = cluster.history_of(leader).into_iter().flatten();
+        let is_verified = ours == leader.doc.timeline?
+            || (standby.position().is_some() && rows.any(|row| row.timeline == ours));
+        Some(!is_verified)
+    };
+    unverified() == Some(true)
+}
+
 #[cfg(test)]
 mod tests;

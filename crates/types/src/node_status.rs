@@ -78,6 +78,12 @@ pub struct NodeStatus {
     pub is_suspended: bool,
     /// Neither the upstream nor the archive has the WAL that this standby needs.
     pub lacks_wal: bool,
+    /// This standby has WAL that is not part of the cluster's history.
+    pub has_abandoned_data: bool,
+    /// This standby may have such WAL: it is neither streaming nor on a known timeline.
+    pub is_unverified: bool,
+    /// When a commit that still waits for a synchronous standby was first observed.
+    pub commits_wait_since: Option<Instant>,
     pub scheduled_restart: Option<ScheduledRestart>,
     /// The primary is running without the DCS on the failsafe acknowledgements of all members.
     pub failsafe_active: bool,

@@ -26,6 +26,10 @@ document! {
         /// In a synchronous mode, the settings with which commits do not wait for standbys.
         #[schema(value_type = Vec<schemas::LocalCommits>)]
         local_commits?: Field<Vec<LocalCommits>>,
+        /// Reported by a primary whose commits wait for a synchronous standby: the cause.
+        commits_blocked?: Option<String>,
+        /// This standby has WAL from a timeline that the cluster has abandoned.
+        has_abandoned_data?: bool,
         /// `stepped_down`, `last_resort` or `barred`; absent for an ordinary candidate.
         candidacy?: Option<String>,
         refused_request?: Option<Refusal>,

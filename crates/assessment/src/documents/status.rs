@@ -2,7 +2,7 @@
 
 use super::server_time::isoformat;
 use super::slots;
-use crate::node::{dcs_unavailable, server, standing};
+use crate::node::{blocked_commits, dcs_unavailable, server, standing};
 use pgherd_api::Field;
 use pgherd_api::status::{
     EarlyFailover, Identity, ParameterChange, PendingParameters, Reason, Refusal,
@@ -14,6 +14,15 @@ use pgherd_types::{
     ScheduledRestart, ServerPhase, SyncMode, WalSender, millis,
 };
 use serde_json::{Map, Value};
+
+/// The whole document as of `now`.
+pub fn document(status: &NodeStatus, now: Instant) -> Status {
+    let mut document = static_fields(status, now);
+    if let Field::Valid(extension) = &mut document.pgherd {
+        extension.timing = timing(status, now);
+    }
+    document
+}
 
 /// The document without the time-dependent fields. `now` only determines whether the observation of
 /// PostgreSQL is recent.
@@ -37,7 +46,7 @@ pub fn static_fields(status: &NodeStatus, now: Instant) -> Status {
         }),
         scheduled_restart: status.scheduled_restart.as_ref().map(scheduled_restart),
         watchdog_failed: status.watchdog_failed,
-        pgherd: Field::Valid(extension(status)),
+        pgherd: Field::Valid(extension(status, now)),
         ..server.map_or_else(Status::default, |server| server_fields(status, server))
     }
 }
@@ -154,7 +163,7 @@ fn value_of(json: &str) -> Value {
 }
 
 /// The `pgherd` object, without the time-dependent fields.
-fn extension(status: &NodeStatus) -> StatusExtension {
+fn extension(status: &NodeStatus, now: Instant) -> StatusExtension {
     let server = status.serving();
     let standby = server.filter(|server| server.in_recovery);
     let upstream = |(host, port)| Upstream {
@@ -178,6 +187,8 @@ fn extension(status: &NodeStatus) -> StatusExtension {
         }),
         recovery_parameters_outdated: standby.is_some_and(|it| it.recovery_parameters_outdated),
         local_commits: Field::or_absent(local_commits),
+        commits_blocked: blocked_commits(status, now),
+        has_abandoned_data: status.has_abandoned_data,
         candidacy: (status.candidacy != Candidacy::Runs)
             .then(|| status.candidacy.as_str().to_owned()),
         refused_request: status.refused_request.as_ref().map(|refused| Refusal {

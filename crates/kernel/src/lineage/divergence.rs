@@ -30,6 +30,22 @@ pub(super) fn of_running(
     }
 }
 
+/// Like `of_running`, but if that gives no result, the recorded end of the standby's timeline is
+/// enough. Replay may be paused, so that the end of the WAL is never found.
+pub(super) fn is_past_fork(view: &View, cluster: &Cluster, standby: &RunningServer) -> bool {
+    let leader = cluster.leader_member();
+    match leader.map(|leader| of_running(view, cluster, leader, standby)) {
+        _ if view.system_id_changed(cluster) => false,
+        Some(Lineage::Diverged(_)) => true,
+        Some(Lineage::Current) => false,
+        _ => {
+            let end = standby.position().unwrap_or(standby.replayed);
+            let mut rows = cluster.history.iter().flatten();
+            rows.any(|row| Some(row.timeline) == standby.timeline && row.switch_lsn < end)
+        }
+    }
+}
+
 /// A suspected divergence stands while the server was observed more recently than the cluster was
 /// read. Only the next cluster read can confirm or refute it.
 pub fn still_suspected<'a>(

@@ -79,3 +79,27 @@ fn a_lost_database_stays_excluded_after_the_history_was_pruned() {
         .with_control(|it| it.wal_end = Some(Lsn(1001)));
     check(long_after_a_recovery(stopped), "Hold", "Diverged");
 }
+
+#[test]
+fn only_wal_past_the_fork_is_abandoned_data() {
+    let has_abandoned_data = |case: Case, end| {
+        let row = HistoryRow {
+            timeline: Timeline(1),
+            switch_lsn: Lsn(500),
+            reason: String::new(),
+            at: None,
+            new_leader: None,
+        };
+        let case = case
+            .with_cluster(|cluster| cluster.history = Some(vec![row]))
+            .with_member("b", |doc| doc.timeline = Some(Timeline(2)))
+            .with_server(|server| {
+                (server.timeline, server.streaming) = (Some(Timeline(1)), false);
+                (server.received, server.replayed) = (Lsn(end), Lsn(end));
+            });
+        super::has_abandoned_data(&case.build().0)
+    };
+    assert!(!has_abandoned_data(replica(), 500));
+    assert!(has_abandoned_data(replica(), 501));
+    assert!(has_abandoned_data(replica().unlocked(), 501));
+}

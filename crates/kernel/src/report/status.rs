@@ -4,7 +4,7 @@
 use crate::election::race;
 use crate::report::{member, progress, slow_network, troubles};
 use crate::state::view::View;
-use crate::{Reason, checkpoint, early, slots};
+use crate::{Reason, checkpoint, early, lineage, slots};
 use alloc::borrow::ToOwned;
 use pgherd_types::node_status::ReasonText;
 use pgherd_types::{EarlyReport, Error, MemberName, NodeStatus, Now, Operation};
@@ -40,6 +40,9 @@ pub fn of(view: &View, reason: &Reason, now: Now) -> NodeStatus {
         is_fast_shutdown: operation == Some(&Operation::FAST_STOP),
         is_suspended: view.server.is_suspended(),
         lacks_wal: view.server.lacks_wal(now.mono),
+        has_abandoned_data: lineage::has_abandoned_data(view),
+        is_unverified: lineage::is_unverified(view),
+        commits_wait_since: view.sync.commits_wait_since(),
         hands_over: view.leadership.handover().is_some(),
         scheduled_restart: view.operator.scheduled_restart().cloned(),
         lease: view.lease.current.map(|it| it.lease),
