@@ -1,7 +1,7 @@
 //! The `member_records` key: what operators have decided about members. Unlike a member key, a
 //! record outlives the member's agent.
 
-use crate::{Cluster, MemberName, Revision};
+use crate::{Cluster, MemberName, Revision, WallTime};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -25,6 +25,9 @@ pub struct MemberRecord {
     /// Whether the member votes in the managed store; `None` leaves that to `store.members`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub voter: Option<bool>,
+    /// Unknown if an earlier release has written the record.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drained_at: Option<WallTime>,
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -62,11 +62,12 @@ pub(super) fn advance(
     }
     let is_settled = is_settled(view, cluster, name);
     let mut records = cluster.records.clone();
-    update(
-        records.by_name.entry(name.clone()).or_default(),
-        &change.action,
-        is_settled,
-    );
+    let record = records.by_name.entry(name.clone()).or_default();
+    update(record, &change.action, is_settled);
+    if record.state != cluster.records.state(name.as_str()) {
+        let wall = view.postgres.get().map(|postgres| postgres.wall);
+        record.drained_at = wall.filter(|_| record.state == RecordedState::Drained);
+    }
     match records == cluster.records {
         true if is_settled => end(None),
         true => None,
