@@ -13,9 +13,9 @@ use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
 use pgherd_api::cluster::ClusterMember;
 use pgherd_api::status::Status;
-use pgherd_api::summary::{self, Answer, Level, Problem, Summary};
+use pgherd_api::summary::{Answer, Level, Summary};
 use pgherd_api_client::{Request, printable};
-use pgherd_assessment::without_cluster;
+use pgherd_assessment::{with_dcs_problem, without_cluster};
 use pgherd_types::{Error, Member, Result, ResultExt, bail, err};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -118,32 +118,6 @@ async fn summary_without_dcs(
         }
         (Err(error), None) => Err(Error::join(&[cause, error]).into()),
     }
-}
-
-/// The agent may not have noticed the DCS outage yet, so the result is at least a warning.
-fn with_dcs_problem(mut summary: Summary, cause: Error) -> Summary {
-    if summary.store.as_ref().is_some_and(|it| !it.status.quorum) {
-        return summary;
-    }
-    if summary.health.level == Level::Ok {
-        summary.health = summary::Verdict {
-            level: Level::Warning,
-            answer: Answer::No,
-            text: cause.clone(),
-        };
-    }
-    if summary.failover.answer == Answer::Yes {
-        summary.failover_time = None;
-        summary.failover = summary::Verdict {
-            level: Level::Warning,
-            answer: Answer::Unknown,
-            text: err!("an election needs the DCS"),
-        };
-    }
-    summary.level = summary.level.max(Level::Warning);
-    let problem = Problem::new("dcs_unreachable", Level::Warning, cause);
-    summary.problems.push(problem);
-    summary
 }
 
 async fn first_summary(session: &Session<'_>, members: &[Member]) -> Result<Summary> {

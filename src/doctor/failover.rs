@@ -3,7 +3,7 @@
 
 use super::members::Api;
 use super::{Diagnosis, Report};
-use pgherd_api::summary::{Answer, DEPARTED, Level, Summary};
+use pgherd_api::summary::{Answer, Level, Summary, Verdict};
 use pgherd_api_client::printable;
 use pgherd_node_config::NodeSettings;
 use pgherd_types::{Cluster, Member, err};
@@ -115,29 +115,15 @@ fn check_local_commits(summary: &Summary, report: &mut Report) {
 }
 
 fn obstacle(summary: &Summary) -> Option<Diagnosis> {
-    let has_replica = summary
-        .members
-        .iter()
-        .filter(|it| it.entry().state.as_deref() != Some(DEPARTED))
-        .count()
-        > 1;
-    let is_store_fragile = summary
-        .store
-        .as_ref()
-        .is_some_and(|it| it.verdict.answer == Answer::No);
-    let remedy = if summary.pause {
-        "leave maintenance mode with `pgherd resume`"
-    } else if !has_replica {
-        "start or add a replica"
-    } else if is_store_fragile {
-        "give the store at least three healthy voters; see `pgherd store status` and `pgherd explain --if leader-lost`"
-    } else {
-        "see `pgherd explain --if leader-lost`"
-    };
-    let cause = &summary.failover.text;
+    let Verdict {
+        level,
+        answer,
+        text,
+    } = &summary.failover;
     let message = err!(
         "no member could take over if the leader failed now",
-        source = cause
+        source = text
     );
-    (summary.failover.answer == Answer::No).then(|| Diagnosis::new(message, remedy))
+    (*answer == Answer::No && *level != Level::Ok)
+        .then(|| Diagnosis::from_hinted(&message, "see `pgherd explain --if leader-lost`"))
 }

@@ -71,6 +71,7 @@ mod slow_network;
 mod split_brain;
 mod stand_in;
 mod standby_cluster;
+mod statements;
 mod status;
 mod store;
 mod store_health;

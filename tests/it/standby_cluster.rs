@@ -427,3 +427,14 @@ fn a_standby_leader_gets_past_a_host_that_accepts_connections_and_never_responds
     source.sql("INSERT INTO far VALUES (2)");
     await_row(node, 2);
 }
+
+#[test]
+fn a_standby_cluster_of_one_node_is_ok_while_it_streams() {
+    let mut near = cluster(1);
+    let mut far = Cluster::prepare(1, options());
+    bootstrap_as_standby(&far, near.nodes[0].pg_port);
+    far.nodes[0].start();
+    crate::status::await_status(&far, 0, (0, "OK"), "the standby leader");
+    near.nodes[0].kill_node();
+    crate::status::await_status(&far, 0, (1, "WARNING"), "not streaming WAL from its source");
+}

@@ -1,13 +1,13 @@
 //! `GET /explain`: the reason for the node's current decision, and the failover candidates. The
 //! coordinator recomputes its decision for each request, so concurrency is limited to protect it.
 
-use crate::operations::State;
 use crate::query::Parameters;
 use crate::requests::{SharedRequests, ask};
 use crate::response::Response;
 use actix_web::http::StatusCode;
 use pgherd_api::Field;
 use pgherd_api::explain::Explanation;
+use pgherd_assessment::prediction::losses;
 use pgherd_assessment::site_loss::{Placement, leader_site};
 use pgherd_assessment::store::{election_obstacle, write_obstacle};
 use pgherd_messages::explain::RequestExplanation;
@@ -31,11 +31,22 @@ pub async fn response(query: &str, status: &NodeStatus, requests: &SharedRequest
         Err(cause) => Err(Response::error(StatusCode::BAD_REQUEST, &cause)),
         Ok(None) => of_leader(RequestExplanation::CURRENT, status, requests).await,
         Ok(Some(Assumption::LeaderLost)) => {
-            of_leader(RequestExplanation::without_leader(None), status, requests).await
+            let request = without_leader(None, status, requests).await;
+            of_leader(request, status, requests).await
         }
         Ok(Some(Assumption::SiteLost(site))) => of_site(&site, status, requests).await,
     };
     explained.map_or_else(|error| error, |it| Response::json(StatusCode::OK, &it))
+}
+
+/// Like the summary, this allows for members that have failed but still have a key.
+async fn without_leader(
+    site: Option<&str>,
+    status: &NodeStatus,
+    requests: &SharedRequests,
+) -> RequestExplanation {
+    let survey = crate::summary::survey(status, requests).await;
+    RequestExplanation::without_leader(losses(status, &survey.unwrap_or_default(), site))
 }
 
 async fn of_leader(
@@ -67,7 +78,7 @@ async fn of_site(
         return Err(Response::error(StatusCode::SERVICE_UNAVAILABLE, &text));
     };
     let request = match leader_site(cluster) == Some(site) {
-        true => RequestExplanation::without_leader(Some(site.to_owned())),
+        true => without_leader(Some(site), status, requests).await,
         false => RequestExplanation::CURRENT,
     };
     let mut explained = explanation(request, requests).await?;
@@ -100,14 +111,6 @@ async fn of_site(
         outcome: outcome.map(|it| it.to_string()),
         ..explained
     })
-}
-
-/// The election after the loss of the leader's site; `None` if the leader has no site.
-pub async fn site_election(state: &State) -> Option<Explanation> {
-    let status = state.status.load_full();
-    let site = leader_site(&status.cluster.as_ref()?.0)?;
-    let request = RequestExplanation::without_leader(Some(site.to_owned()));
-    explanation(request, &state.requests).await.ok()
 }
 
 /// The kernel assumes that the DCS survives the leader. Without the store, no takeover is possible.

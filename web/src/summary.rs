@@ -6,12 +6,15 @@ mod departures;
 mod upgrade_phase;
 
 use crate::operations::State;
-use crate::requests::ask;
+use crate::requests::{SharedRequests, ask};
 use crate::response::Response;
 use actix_web::http::StatusCode;
+use pgherd_assessment::documents::status::document;
+use pgherd_assessment::prediction::losses;
+use pgherd_assessment::site_loss::leader_site;
 use pgherd_assessment::summary::{Inputs, summary};
 use pgherd_messages::explain::RequestExplanation;
-use pgherd_messages::member_survey::{PROBE_TIMEOUT, Probe, SurveyMembers};
+use pgherd_messages::member_survey::{PROBE_TIMEOUT, Probe, Survey, SurveyMembers};
 use pgherd_types::{NodeStatus, err};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,23 +32,31 @@ pub async fn response(state: &State) -> Response {
             err!("too many concurrent summary requests", hint = "try again"),
         );
     };
-    let others = other_members(&state.status.load());
-    let mut survey = match ask(&state.requests, |r| &r.survey, others, SURVEY_TIMEOUT).await {
+    let mut survey = match survey(&state.status.load_full(), &state.requests).await {
         Ok(survey) => survey,
         Err(response) => return response,
     };
-    let request = RequestExplanation::without_leader(None);
-    let prediction = crate::explain::explanation(request, &state.requests).await;
-    let site_election = crate::explain::site_election(state).await;
+    let status = state.status.load_full();
+    let election = async |site| {
+        let request = RequestExplanation::without_leader(losses(&status, &survey, site));
+        crate::explain::explanation(request, &state.requests)
+            .await
+            .ok()
+    };
+    let prediction = election(None).await;
+    let site_election = match status.cluster().and_then(leader_site) {
+        Some(site) => election(Some(site)).await,
+        None => None,
+    };
     let (status, now) = (state.status.load_full(), pgherd_clock::boottime());
-    let own = serde_json::from_str(&crate::status::text(&status, now)).unwrap_or_default();
-    survey.insert(status.name.clone(), Probe::Responded(Arc::new(own)));
+    let own = Arc::new(document(&status, now));
+    survey.insert(status.name.clone(), Probe::Responded(own));
     let wall = pgherd_clock::now().wall;
     let cluster = status.cluster.as_ref();
     let summary = summary(&Inputs {
         status: &status,
         survey: &survey,
-        prediction: prediction.as_ref().ok(),
+        prediction: prediction.as_ref(),
         site_election: site_election.as_ref(),
         store: crate::store::status(&state.requests).as_ref(),
         departures: &departures::recent(&state.feed, wall),
@@ -53,6 +64,17 @@ pub async fn response(state: &State) -> Response {
         now,
     });
     Response::json(StatusCode::OK, &summary)
+}
+
+/// Probes the other members.
+pub async fn survey(status: &NodeStatus, requests: &SharedRequests) -> Result<Survey, Response> {
+    ask(
+        requests,
+        |r| &r.survey,
+        other_members(status),
+        SURVEY_TIMEOUT,
+    )
+    .await
 }
 
 fn other_members(status: &NodeStatus) -> SurveyMembers {

@@ -3,11 +3,9 @@
 
 use super::Coordinator;
 use actix::prelude::*;
-use pgherd_api::Field;
-use pgherd_api::explain::{
-    Explained, ExplainedMember, ExplainedReason, Explanation, Fact, LeaseWait,
-};
-use pgherd_kernel::{Candidate, LeaderLock, Node, Prediction};
+use pgherd_api::explain::{Explained, Explanation, Fact};
+use pgherd_assessment::prediction;
+use pgherd_kernel::{LeaderLock, Node, Prediction};
 use pgherd_messages::explain::RequestExplanation;
 use pgherd_types::{Instant, MemberName, NodeStatus, Now, PeerResponse, SyncSeen, millis};
 use serde_json::{Value, json};
@@ -22,41 +20,21 @@ impl Handler<RequestExplanation> for Coordinator {
 
 impl Coordinator {
     fn explanation(&self, request: &RequestExplanation, now: Now) -> Explanation {
-        let (kernel, leader_lost) = (&self.kernel, request.leader_lost);
+        let kernel = &self.kernel;
         let current = kernel.predict(now);
         let status = kernel.status(&current.reason, now);
-        let (decision, members) = match (leader_lost, &request.lost_site) {
-            (false, _) => (Some(current), kernel.candidates(now)),
-            (true, None) => (kernel.predict_without_leader(now), kernel.successors(now)),
-            (true, Some(site)) => (None, kernel.successors_outside(site, now)),
+        let (decision, election) = match &request.losses {
+            None => (Some(current), prediction::current(kernel, now)),
+            Some(losses) => (
+                (kernel.predict_without_leader(now)).filter(|_| losses.site.is_none()),
+                prediction::without_leader(kernel, losses, now),
+            ),
         };
-        let next = members
-            .iter()
-            .filter(|member| member.could_lead)
-            .map(|member| member.name.clone())
-            .collect();
         Explanation {
-            name: status.name.as_str().into(),
             scope: self.scope.clone(),
-            condition: leader_lost.then(|| "leader-lost".to_owned()),
             decision: decision.map(|decision| self.explained(&decision, now.mono)),
             facts: facts(kernel, &status, now.mono),
-            members: members
-                .into_iter()
-                .map(|member| self.explained_member(member))
-                .collect(),
-            obstacle: Field::Absent,
-            outcome: None,
-            next_leader: leader_lost.then_some(next),
-            lease: leader_lost.then(|| {
-                let cause = kernel.early_failover_obstacle();
-                LeaseWait {
-                    must_expire: Some(cause.is_some()),
-                    cause: cause.map(Into::into),
-                    remedy: kernel.early_failover_remedy(),
-                    ttl_ms: kernel.granted_ttl_ms(),
-                }
-            }),
+            ..election
         }
     }
 
@@ -64,27 +42,8 @@ impl Coordinator {
         let again_in_ms = millis(now.until(decision.step_again_at));
         Explained {
             action: decision.action.into(),
-            reason: self.reason_text(&self.kernel.me().name, &decision.reason),
+            reason: prediction::reason(&self.kernel, &self.kernel.me().name, &decision.reason),
             again_in_ms,
-        }
-    }
-
-    fn explained_member(&self, candidate: Candidate) -> ExplainedMember {
-        ExplainedMember {
-            name: candidate.name.as_str().into(),
-            leads: candidate.leads,
-            could_lead: candidate.could_lead,
-            reason: self.reason_text(&candidate.name, &candidate.reason),
-            outranked: candidate.is_outranked().then_some(true),
-            obstacle: candidate.obstacle.map(Into::into),
-            host_defects: Some(candidate.host_defects).filter(|it| !it.is_empty()),
-        }
-    }
-
-    fn reason_text(&self, member: &MemberName, reason: &pgherd_kernel::Reason) -> ExplainedReason {
-        ExplainedReason {
-            id: reason.id().into(),
-            text: self.kernel.message_about(member, reason).to_string().into(),
         }
     }
 }

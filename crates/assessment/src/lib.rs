@@ -2,7 +2,8 @@
 //! and the web UI render its results, and the simulator compares them with the truth.
 //!
 //! - `node` judges one published status, and `documents` describes it.
-//! - `summary` judges the cluster, from that status and the other members' documents.
+//! - `prediction` has the kernel hold the next election.
+//! - `summary` judges the cluster from both, and from the other members' documents.
 //! - The other modules judge one subject each. Commands also use them when they read the DCS.
 
 pub mod conditions;
@@ -10,6 +11,7 @@ pub mod documents;
 pub mod members;
 pub mod node;
 pub mod operation_progress;
+pub mod prediction;
 pub mod site_loss;
 pub mod store;
 pub mod summary;
@@ -17,7 +19,7 @@ pub mod synchronous;
 
 use pgherd_api::summary::{Answer, Level, Problem, Summary, Verdict};
 use pgherd_membership::StoreStatus;
-use pgherd_types::Error;
+use pgherd_types::{Error, err};
 
 /// The summary if nothing is known about the databases. `name` is the reporting agent.
 pub fn without_cluster(
@@ -51,6 +53,33 @@ pub fn without_cluster(
         members: Vec::new(),
         failovers: Vec::new(),
     }
+}
+
+/// An agent's summary for a command that cannot read the DCS. The agent may not have noticed the
+/// outage yet, so the result is at least a warning.
+pub fn with_dcs_problem(mut summary: Summary, cause: Error) -> Summary {
+    if summary.store.as_ref().is_some_and(|it| !it.status.quorum) {
+        return summary;
+    }
+    if summary.health.level == Level::Ok {
+        summary.health = Verdict {
+            level: Level::Warning,
+            answer: Answer::No,
+            text: cause.clone(),
+        };
+    }
+    if summary.failover.answer == Answer::Yes {
+        summary.failover_time = None;
+        summary.failover = Verdict {
+            level: Level::Warning,
+            answer: Answer::Unknown,
+            text: err!("an election needs the DCS"),
+        };
+    }
+    summary.level = summary.level.max(Level::Warning);
+    let problem = Problem::new("dcs_unreachable", Level::Warning, cause);
+    summary.problems.push(problem);
+    summary
 }
 
 /// A size with the units of `pg_size_pretty`.

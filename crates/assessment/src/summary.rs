@@ -4,6 +4,7 @@ mod backup;
 mod cluster_operation;
 mod conditions;
 mod data_loss;
+mod drains;
 mod failover;
 mod failover_time;
 mod health;
@@ -75,6 +76,7 @@ pub fn summary(inputs: &Inputs) -> Summary {
         store: inputs.store,
         members: members.collect(),
         phase_age: inputs.phase_age,
+        is_outdated: crate::node::cluster_is_outdated(status, inputs.now),
     };
     let mut departed = inputs.departures.clone();
     departed.retain(|name, _| observed.member(name).is_none() && cluster.records.is_active(name));
@@ -141,7 +143,9 @@ pub fn summary(inputs: &Inputs) -> Summary {
             .map(Into::into)
             .collect(),
         problems,
-        advice: conditions::advice(&observed, &conditions),
+        advice: (conditions::advice(&observed, &conditions).into_iter())
+            .chain(drains::advice(&observed))
+            .collect(),
         pause: status.settings.pause,
         operation: cluster_operation::summary(cluster),
         failovers: document.pgherd.failovers,

@@ -31,9 +31,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{
-    Candidacy, Cluster, ControlData, DataDirectory, Error, Instant, LeaseGrant, LeaseId, Lsn,
-    Member, MemberName, Now, PeerReport, PeerResponse, PeerStatus, PostgresState, RunningServer,
-    Server, SystemId, Timeline, err, millis,
+    Candidacy, Cluster, ControlData, DataDirectory, Error, Instant, LeaseGrant, LeaseId, Losses,
+    Lsn, Member, MemberName, Now, PeerReport, PeerResponse, PeerStatus, PostgresState,
+    RunningServer, Server, SystemId, Timeline, err, millis,
 };
 
 /// At most this many members are evaluated.
@@ -73,22 +73,10 @@ impl Candidate {
 /// What each member would decide if the leader failed now. The leader itself is listed but not
 /// evaluated.
 pub fn candidates(view: &View, now: Now) -> Vec<Candidate> {
-    evaluate(view, None, now)
+    evaluate(view, &Losses::default(), now)
 }
 
-/// The members outside `site`, and what each would decide if the leader and all members of that
-/// site failed now.
-pub fn successors_outside(view: &View, site: &str, now: Now) -> Vec<Candidate> {
-    let mut candidates = evaluate(view, Some(site), now);
-    candidates.retain(|candidate| !candidate.leads);
-    candidates
-}
-
-fn is_in(member: &Member, lost_site: Option<&str>) -> bool {
-    lost_site.is_some() && member.doc.site.as_deref() == lost_site
-}
-
-fn evaluate(view: &View, lost_site: Option<&str>, now: Now) -> Vec<Candidate> {
+fn evaluate(view: &View, losses: &Losses, now: Now) -> Vec<Candidate> {
     let aligned = aligned(view, now);
     let Some(cluster) = aligned.cluster.get() else {
         return Vec::new();
@@ -96,9 +84,9 @@ fn evaluate(view: &View, lost_site: Option<&str>, now: Now) -> Vec<Candidate> {
     let leader = leader(view, cluster, now);
     let evaluate = |member: &Member| match &leader {
         Some(leader) if *leader == member.name => leading(view, leader, now),
-        _ => standby(&aligned, cluster, member, lost_site, now),
+        _ => standby(&aligned, cluster, member, losses, now),
     };
-    let members = cluster.members.values().filter(|it| !is_in(it, lost_site));
+    let members = cluster.members.values().filter(|it| !losses.is_in_site(it));
     members.take(MEMBERS_MAX).map(evaluate).collect()
 }
 
@@ -106,7 +94,7 @@ fn standby(
     view: &View,
     cluster: &Arc<Cluster>,
     member: &Member,
-    lost_site: Option<&str>,
+    losses: &Losses,
     now: Now,
 ) -> Candidate {
     let name = &member.name;
@@ -116,12 +104,14 @@ fn standby(
     let published = if *name == view.me.name {
         // The hypothetical view has no failed requests.
         table::published(view, now.mono)
+    } else if let Some(cause) = losses.members.get(name) {
+        Some(ineligible(cause))
     } else if cluster.is_deposed(member) {
         Some(ineligible(&DEPOSED.into()))
     } else {
         member.doc.ineligible.as_ref().map(ineligible)
     };
-    let assumed = leaderless(view, cluster, name, lost_site, now);
+    let assumed = leaderless(view, cluster, name, losses, now);
     let reason = published.unwrap_or_else(|| match decide(&assumed, now).reason {
         // The member's next action does not explain why it is not a candidate.
         Reason::StartingAsSecondary => ineligible(&err!("PostgreSQL is not running")),
@@ -181,9 +171,9 @@ pub fn current(view: &View, now: Now) -> Prediction {
     decide(view, now).into()
 }
 
-/// The candidates other than the current leader.
-pub fn successors(view: &View, now: Now) -> Vec<Candidate> {
-    candidates(view, now)
+/// The candidates other than the current leader and the members of a lost site.
+pub fn successors(view: &View, losses: &Losses, now: Now) -> Vec<Candidate> {
+    evaluate(view, losses, now)
         .into_iter()
         .filter(|candidate| !candidate.leads)
         .collect()
@@ -194,8 +184,12 @@ pub fn without_leader(view: &View, now: Now) -> Option<Decision> {
     let view = &aligned(view, now);
     let cluster = view.cluster.get()?;
     let lost = leader(view, cluster, now);
-    (lost.as_ref() != Some(&view.me.name))
-        .then(|| decide(&leaderless(view, cluster, &view.me.name, None, now), now))
+    (lost.as_ref() != Some(&view.me.name)).then(|| {
+        decide(
+            &leaderless(view, cluster, &view.me.name, &Losses::default(), now),
+            now,
+        )
+    })
 }
 
 fn leading(view: &View, name: &MemberName, now: Now) -> Candidate {
@@ -218,13 +212,13 @@ fn leader(view: &View, cluster: &Cluster, now: Now) -> Option<MemberName> {
     ours.or_else(|| cluster.leader.as_ref().map(|leader| leader.name.clone()))
 }
 
-/// The view that `name` would have if the leader's node and `lost_site` had just failed, and all
+/// The view that `name` would have if the leader's node and `losses` had just failed, and all
 /// other members had responded.
 fn leaderless(
     view: &View,
     cluster: &Arc<Cluster>,
     name: &MemberName,
-    lost_site: Option<&str>,
+    losses: &Losses,
     now: Now,
 ) -> View {
     let lost = leader(view, cluster, now);
@@ -233,10 +227,10 @@ fn leaderless(
     if let Some(lost) = &lost {
         seen.members.remove(lost);
     }
-    seen.members.retain(|_, member| !is_in(member, lost_site));
+    seen.members.retain(|_, member| !losses.includes(member));
     let others = cluster.other_members(name);
     let report = |member: &Member| {
-        let response = if lost.as_ref() == Some(&member.name) || is_in(member, lost_site) {
+        let response = if lost.as_ref() == Some(&member.name) || losses.includes(member) {
             PeerResponse::Silent("assumed to have failed".into())
         } else if member.name != view.me.name && cluster.is_deposed(member) {
             PeerResponse::Silent(DEPOSED.into())

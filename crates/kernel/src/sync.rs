@@ -59,7 +59,7 @@ pub use grace::{DeadlineCause, StandbyDeadline};
 pub use memory::SyncMemory;
 pub use plan::{KeyWrite, SyncStep, Waiting, next_step};
 pub use promotion::before_promotion;
-pub use race::{Ballot, Bar, Count, Peer, RaceRule, may_race, remember, votes};
+pub use race::{Ballot, Bar, Count, Peer, RaceRule, have_all_commits, may_race, remember, votes};
 pub use ready::{ReadyMemory, StandbyRow, SyncState};
 pub use view::{Presence, SyncMember, SyncView};
 pub use voters::may_become_voter;

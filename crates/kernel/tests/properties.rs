@@ -761,7 +761,7 @@ fn check_explain(view: &View, now: Now) {
         );
     }
     assert!(
-        successors(view, now)
+        successors(view, &Default::default(), now)
             .iter()
             .all(|candidate| !candidate.leads)
     );

@@ -25,6 +25,7 @@ pub mod kept_name;
 pub mod lag;
 pub mod lease;
 pub mod local_commits;
+pub mod losses;
 pub mod lsn;
 pub mod manual;
 pub mod member;
@@ -79,6 +80,7 @@ pub use instant::{Instant, Now, WallTime, millis};
 pub use lag::{Lag, StandbyLag};
 pub use lease::{FenceDue, FenceOrder, LeaseGrant, LeaseId};
 pub use local_commits::LocalCommits;
+pub use losses::Losses;
 pub use lsn::{Lsn, WalPadding};
 pub use manual::{
     FailoverKey, HandoverKind, NodeRequest, NodeRequestResult, RequestId, RestartFilter,

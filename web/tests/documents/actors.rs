@@ -81,7 +81,8 @@ fn fencing_vote(request: RequestFencingVote) -> Result<FencingVote, VoteRefusal>
     })
 }
 
-fn explanation(RequestExplanation { leader_lost, .. }: RequestExplanation) -> Explanation {
+fn explanation(request: RequestExplanation) -> Explanation {
+    let leader_lost = request.losses.is_some();
     let reason = || ExplainedReason {
         id: "Acquiring".into(),
         text: "acquiring the leader lock".into(),

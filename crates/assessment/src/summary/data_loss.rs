@@ -3,7 +3,8 @@
 use super::observed::{Observed, ObservedMember, Pause, names};
 use crate::size;
 use pgherd_api::summary::{Answer, Level, Verdict};
-use pgherd_types::{LocalCommits, SyncMode, UpgradePhase};
+use pgherd_kernel::sync::have_all_commits;
+use pgherd_types::{LocalCommits, Role, SyncMode, UpgradePhase};
 
 pub fn verdict(observed: &Observed, local_commits: &[LocalCommits]) -> Verdict {
     let planned = |answer, text| Verdict::new(Level::Ok, answer, text);
@@ -50,26 +51,67 @@ fn of_replication(observed: &Observed, local_commits: &[LocalCommits]) -> Verdic
             ));
         }
     }
-    let standbys = names(observed.synchronous_standbys()).join(", ");
-    match (standbys.is_empty(), observed.serving_leader()) {
-        (false, _) => safe(&format!(
-            "commits are replicated synchronously ({standbys})"
-        )),
-        (true, Some(_)) if settings.sync.strict => {
-            safe("commits wait until a synchronous standby is available")
+    let survivors = survivors(observed);
+    let key = observed.sync_key();
+    let is_complete = key.is_some_and(|key| {
+        let names = survivors.iter().map(|member| (&member.key.name).into());
+        have_all_commits(key, &names.collect())
+    });
+    let listed = names(survivors).join(", ");
+    match observed.serving_leader() {
+        _ if is_complete && observed.is_outdated => {
+            let (me, store) = (&observed.status.name, &observed.status.store);
+            let text = format!("{me} cannot reach {store}; check another member");
+            Verdict::new(Level::Warning, Answer::Unknown, text)
         }
-        (true, Some(leader)) if awaits_standby(observed, leader) => at_risk(
+        Some(_) if is_complete => safe(&format!("commits are replicated synchronously ({listed})")),
+        None if is_complete => safe(&format!(
+            "every acknowledged commit is available ({listed})"
+        )),
+        Some(_) if !listed.is_empty() => at_risk(&format!(
+            "a quorum standby is unavailable, and may have commits that {listed} lacks"
+        )),
+        Some(_) if settings.sync.strict => at_risk(
+            "no synchronous standby is available; new commits wait, but only the primary is \
+             known to have the earlier ones",
+        ),
+        Some(leader) if awaits_standby(observed, leader) => at_risk(
             "no synchronous standby is available; commits wait until it returns, is replaced or \
              is dropped",
         ),
-        (true, Some(_)) => {
+        Some(_) => {
             at_risk("no synchronous standby is available, so commits may exist only on the primary")
         }
-        (true, None) => at_risk(
-            "no member that is known to have every commit is available; a manual failover can \
-             lose data",
+        None => at_risk(
+            "no member that is known to have every commit is available; a manual failover or a \
+             recovery of the store can lose data",
         ),
     }
+}
+
+/// The members of the `sync` key that would still be running if the primary failed now. The key says
+/// nothing about the commits of a primary that it does not name.
+fn survivors<'a>(observed: &'a Observed<'a>) -> Vec<&'a ObservedMember<'a>> {
+    let Some(key) = observed.sync_key() else {
+        return Vec::new();
+    };
+    let is_primary = |member: &&ObservedMember| {
+        (member.is_primary())
+            .unwrap_or(member.key.doc.role == Some(Role::Primary) && member.is_leader)
+    };
+    let mut primaries = observed.members.iter().filter(is_primary);
+    if primaries.any(|member| !key.is_led_by(&(&member.key.name).into())) {
+        return Vec::new();
+    }
+    // The disk of a former primary may have been restored from a snapshot.
+    let has_lost_wal = |member: &ObservedMember| {
+        key.is_led_by(&(&member.key.name).into())
+            && member.wal_end() < observed.cluster.status.optime
+    };
+    (observed.members.iter())
+        .filter(|member| !is_primary(member) && member.is_operational() && !has_lost_wal(member))
+        .filter(|member| key.has_member(&(&member.key.name).into()))
+        .collect()
 }
 
 /// After a promotion, commits can wait for a standby that the `sync` key does not list.
@@ -80,13 +122,15 @@ fn awaits_standby(observed: &Observed, leader: &ObservedMember) -> bool {
 }
 
 fn asynchronous(observed: &Observed) -> Verdict {
-    let possible = |level, text: String| Verdict::new(level, Answer::Yes, text);
-    let title = observed.leader_title();
+    let possible = |level, text: &str| Verdict::new(level, Answer::Yes, text);
+    if observed.status.settings.standby_cluster.is_some() {
+        let text = "replication is asynchronous: a promotion of this standby cluster can lose the \
+                    latest commits of its source";
+        return possible(Level::Ok, text);
+    }
     if observed.serving_leader().is_none() {
-        let text = format!(
-            "replication is asynchronous: a failover loses any commits that the {title} had not \
-             replicated"
-        );
+        let text = "replication is asynchronous: a failover loses any commits that the primary had \
+                    not replicated";
         return possible(Level::Warning, text);
     }
     let replicating = || {
@@ -94,8 +138,10 @@ fn asynchronous(observed: &Observed) -> Verdict {
         standbys.filter(|member| member.replication_state().is_some())
     };
     if replicating().next().is_none() {
-        let text = format!("no replica is receiving WAL from the {title}");
-        return possible(Level::Warning, text);
+        return possible(
+            Level::Warning,
+            "no replica is receiving WAL from the primary",
+        );
     }
     let lag = replicating().filter_map(ObservedMember::lag_bytes).min();
     let lag = lag.map(|lag| format!(" (lowest lag: {})", size(lag)));
@@ -103,5 +149,5 @@ fn asynchronous(observed: &Observed) -> Verdict {
         "replication is asynchronous: a failover can lose the latest commits{}",
         lag.unwrap_or_default()
     );
-    possible(Level::Ok, text)
+    possible(Level::Ok, &text)
 }

@@ -1,5 +1,5 @@
-//! Can the cluster fail over right now? The kernel's prediction is based on the member keys, so it
-//! is corrected here for members that have failed but whose keys have not expired yet.
+//! Can the cluster fail over right now? This adds the obstacles outside the election to its
+//! prediction.
 
 use super::observed::{Observed, ObservedMember, Pause, names};
 use crate::conditions::Reported;
@@ -16,6 +16,7 @@ pub fn verdict(
     let is_needed = observed.serving_leader().is_none() && observed.planned_pause().is_none();
     let level = match is_needed {
         true => Level::Critical,
+        false if observed.is_single_standby_leader() => Level::Ok,
         false => Level::Warning,
     };
     if let Some(obstacle) = obstacle(observed) {
@@ -23,7 +24,7 @@ pub fn verdict(
     }
     let (me, store) = (&observed.status.name, &observed.status.store);
     let unknown = |text: String| Verdict::new(Level::Warning, Answer::Unknown, text);
-    if observed.status.dcs_lost_since.is_some() {
+    if observed.is_outdated {
         return unknown(format!("{me} cannot reach {store}; check another member"));
     }
     match observed.planned_pause() {
@@ -47,9 +48,10 @@ pub fn verdict(
         && store::depends_on(status, leader.name())
     {
         let leader = leader.name();
-        let text = format!(
+        let text = err!(
             "the store would lose its quorum with the machine of {leader}; {successors} can take \
-             over only while etcd on {leader} is running"
+             over only while etcd on {leader} is running",
+            hint = "give the store at least three healthy voters; see pgherd store status"
         );
         return Verdict::new(level, Answer::No, text);
     }
@@ -95,43 +97,34 @@ fn during_upgrade(observed: &Observed, upgrade: &Upgrade) -> Verdict {
 }
 
 /// A cause that prevents a failover to any member.
-fn obstacle(observed: &Observed) -> Option<String> {
+fn obstacle(observed: &Observed) -> Option<Error> {
     if observed.status.settings.pause {
-        return Some("automatic failover is disabled in maintenance mode".to_owned());
+        return Some(err!(
+            "automatic failover is disabled in maintenance mode",
+            hint = "run pgherd resume"
+        ));
     }
     if let Some(obstacle) = observed.store.and_then(store::obstacle) {
-        return Some(obstacle.to_owned());
+        return Some(err!("{obstacle}", hint = "see pgherd store status"));
     }
     if let Some(obstacle) = store::write_obstacle(observed.status) {
-        return Some(obstacle);
+        return Some(obstacle.into());
     }
     if observed.standbys().next().is_none() {
-        return Some("the cluster has no replica".to_owned());
+        return Some(err!(
+            "the cluster has no replica",
+            hint = "start or add a replica"
+        ));
     }
     if observed.standbys().all(ObservedMember::has_lost_dcs) {
-        return Some(format!("no replica can reach {}", observed.status.store));
+        return Some(err!("no replica can reach {}", observed.status.store));
     }
-    // A former primary has every commit, and needs no quorum.
-    observed.leader()?;
-    let needed = observed.sync_key()?.quorum as usize + 1;
-    let available = observed.synchronous_standbys().len();
-    (needed > 1 && available < needed)
-        .then(|| format!("an election needs {needed} quorum standbys; available: {available}"))
+    None
 }
 
-/// The available members that would win the election. If all predicted winners have failed, the
-/// members that they outranked take their place.
 fn successors<'a>(observed: &'a Observed<'a>, prediction: &Explanation) -> Vec<&'a str> {
-    let available = |is_wanted: fn(&ExplainedMember) -> bool| {
-        let wanted = prediction.members.iter().filter(|it| is_wanted(it));
-        let members = wanted.filter_map(|it| observed.member(it.name.as_str()));
-        names(members.filter(|member| unavailability(observed, member).is_none()))
-    };
-    let winners = available(|member| member.could_lead);
-    match winners.is_empty() && prediction.members.iter().any(|it| it.could_lead) {
-        true => available(|member| member.outranked == Some(true)),
-        false => winners,
-    }
+    let winners = prediction.members.iter().filter(|member| member.could_lead);
+    names(winners.filter_map(|member| observed.member(member.name.as_str())))
 }
 
 fn unavailability(observed: &Observed, member: &ObservedMember) -> Option<String> {

@@ -3,6 +3,7 @@
 
 use super::Departures;
 use super::cluster_operation;
+use super::drains;
 use super::observed::{Observed, ObservedMember, names};
 use crate::conditions::Reported;
 use crate::operation_progress::describe;
@@ -11,7 +12,7 @@ use crate::synchronous::awaited;
 use pgherd_api::probe::Probe;
 use pgherd_api::summary::Level::{Critical, Warning};
 use pgherd_api::summary::{Answer, Level, Problem, Verdict};
-use pgherd_types::{SyncMode, err};
+use pgherd_types::{Error, Lag, SyncMode, err};
 use std::cmp::Reverse;
 
 /// The most severe first.
@@ -44,6 +45,7 @@ pub fn problems(
             .as_ref()
             .is_some_and(|name| observed.is_down_as_planned(name))
     });
+    problems.extend(drains::problems(observed));
     if observed.status.settings.pause {
         problems.push(Problem::new("paused", Warning, "maintenance mode is on"));
     }
@@ -56,7 +58,7 @@ pub fn verdict(observed: &Observed, problems: &[Problem]) -> Verdict {
         return Verdict::new(worst.level, Answer::No, &worst.text);
     }
     if let Some(text) = observed.planned_pause().and(describe(observed.cluster)) {
-        return Verdict::new(Level::Ok, Answer::Yes, text);
+        return Verdict::new(Level::Ok, Answer::No, text);
     }
     let leader = observed.leader().map_or("", ObservedMember::name);
     let serving = observed
@@ -146,21 +148,39 @@ fn availability(observed: &Observed, member: &ObservedMember) -> Option<Problem>
 }
 
 fn replication(observed: &Observed, member: &ObservedMember) -> Option<Problem> {
-    // Without a leader no replica streams, and that is no separate problem.
-    if member.is_leader || observed.serving_leader().is_none() {
-        return None;
-    }
     let name = member.name();
-    if member.replication_state() != Some("streaming") && !member.key.doc.tags.nostream {
-        let text = format!("the replica {name} is not streaming WAL");
-        return Some(Problem::new("not_streaming", Warning, text));
+    let problem = |id, text: Error| Some(Problem::new(id, Warning, text));
+    if member.has_abandoned_data() {
+        let text = err!(
+            "the replica {name} has data from an abandoned timeline, and cannot stream",
+            hint = "see pgherd explain on that member, or reinitialize it"
+        );
+        return problem("abandoned_data", text);
     }
-    let limit = observed.status.settings.maximum_lag_on_failover;
-    let lag = member.lag_bytes()?;
-    (lag > limit.max(pgherd_types::Lag::NORMAL_BYTES_MAX)).then(|| {
-        let text = format!("the replica {name} lags by {}", size(lag));
-        Problem::new("lagging", Warning, text)
-    })
+    if member.is_leader {
+        let source = observed.status.settings.standby_cluster.as_ref()?;
+        let is_cut_off = source.host.is_some() && member.replication_state() != Some("streaming");
+        let text = err!("the standby leader {name} is not streaming WAL from its source");
+        return problem("not_streaming", text).filter(|_| is_cut_off);
+    }
+    // Without a leader no replica streams, and that is no separate problem.
+    observed.serving_leader()?;
+    if member.replication_state() != Some("streaming") && !member.key.doc.tags.nostream {
+        return problem(
+            "not_streaming",
+            err!("the replica {name} is not streaming WAL"),
+        );
+    }
+    let limit = (observed.status.settings.maximum_lag_on_failover).max(Lag::NORMAL_BYTES_MAX);
+    let excess = |lag: Option<u64>| lag.filter(|bytes| *bytes > limit).map(size);
+    let text = match excess(member.lag_bytes()) {
+        Some(lag) => err!("the replica {name} lags by {lag}"),
+        None => err!(
+            "the replica {name} lags by {} in WAL replay",
+            excess(member.replay_lag_bytes())?
+        ),
+    };
+    problem("lagging", text)
 }
 
 fn dcs(observed: &Observed, member: &ObservedMember) -> Option<Problem> {
@@ -182,17 +202,30 @@ fn dcs(observed: &Observed, member: &ObservedMember) -> Option<Problem> {
     Some(Problem::new("dcs_unreachable", level, text))
 }
 
+/// Patroni and earlier releases do not report blocked commits, which strict mode then implies.
 fn blocked_commits(observed: &Observed) -> Option<Problem> {
+    let leader = (observed.serving_leader()).filter(|_| observed.planned_pause().is_none())?;
     let settings = &observed.status.settings;
-    let is_blocked = settings.sync_mode() != SyncMode::Off
-        && settings.sync.strict
-        && observed.planned_pause().is_none()
-        && observed.serving_leader().is_some()
-        && observed
-            .synchronous_standbys()
-            .iter()
-            .all(|it| it.replication_state() != Some("streaming"));
-    let text = "commits are blocked: synchronous_mode_strict is on and no synchronous standby is \
-                available";
-    is_blocked.then(|| Problem::new("commits_blocked", Critical, text))
+    let is_strict = settings.sync_mode() != SyncMode::Off && settings.sync.strict;
+    let standbys = observed.synchronous_standbys();
+    let streams = |member: &&ObservedMember| member.replication_state() == Some("streaming");
+    let cause = match leader
+        .extension()
+        .and_then(|own| own.commits_blocked.as_deref())
+    {
+        _ if is_strict && !standbys.iter().any(streams) => {
+            "synchronous_mode_strict is on and no synchronous standby is available"
+        }
+        reported => reported?,
+    };
+    let hint = match names(observed.standbys().filter(|member| member.is_operational())) {
+        running if running.is_empty() => "start a standby".to_owned(),
+        running => format!(
+            "check the link from {} to {}, and see pgherd explain",
+            leader.name(),
+            running.join(", ")
+        ),
+    };
+    let text = err!("commits are blocked: {cause}", hint = "{hint}");
+    Some(Problem::new("commits_blocked", Critical, text))
 }

@@ -5,7 +5,7 @@ use pgherd_api::cluster::ClusterMember;
 use pgherd_api::probe::Probe;
 use pgherd_api::status::{Status, StatusExtension};
 use pgherd_membership::StoreStatus;
-use pgherd_types::{Cluster, Member, NodeStatus, SyncKey, SyncName, Upgrade, UpgradePhase};
+use pgherd_types::{Cluster, Lsn, Member, NodeStatus, SyncKey, SyncName, Upgrade, UpgradePhase};
 use std::time::Duration;
 
 pub struct Observed<'a> {
@@ -16,6 +16,8 @@ pub struct Observed<'a> {
     pub members: Vec<ObservedMember<'a>>,
     /// How long a major upgrade has been in its phase.
     pub phase_age: Option<Duration>,
+    /// The keys may have changed without this node's knowledge.
+    pub is_outdated: bool,
 }
 
 /// The cluster operation that has paused writes.
@@ -94,6 +96,11 @@ impl<'a> Observed<'a> {
         self.standbys()
             .filter(|member| member.is_operational() && is_listed(member))
             .collect()
+    }
+
+    /// A standby cluster of one node is itself the redundancy of its source.
+    pub fn is_single_standby_leader(&self) -> bool {
+        self.status.settings.standby_cluster.is_some() && self.standbys().next().is_none()
     }
 
     pub fn leader_title(&self) -> &'static str {
@@ -185,6 +192,23 @@ impl<'a> ObservedMember<'a> {
 
     pub fn lag_bytes(&self) -> Option<u64> {
         self.listed.lag.as_ref()?.bytes()
+    }
+
+    /// `None` if replay is delayed or paused on purpose.
+    pub fn replay_lag_bytes(&self) -> Option<u64> {
+        let lag = self.listed.replay_lag.as_ref()?;
+        lag.bytes().filter(|_| !self.key.doc.delays_replay)
+    }
+
+    /// The end of a standby's WAL; zero if it has not reported one.
+    pub fn wal_end(&self) -> Lsn {
+        let xlog = self.reported().and_then(|status| status.xlog.get());
+        let end = xlog.and_then(|xlog| xlog.received_location.max(xlog.replayed_location));
+        end.unwrap_or_default()
+    }
+
+    pub fn has_abandoned_data(&self) -> bool {
+        self.extension().is_some_and(|own| own.has_abandoned_data)
     }
 }
 

@@ -83,13 +83,14 @@ impl Case {
     }
 
     fn summary(&self) -> Summary {
+        let failed = crate::prediction::losses(&self.status, &self.survey, None).members;
         let member = |(name, id): (&str, &str)| ExplainedMember {
-            outranked: Some(id == "PeerAhead"),
+            outranked: None,
             host_defects: None,
             obstacle: None,
             name: name.into(),
             leads: false,
-            could_lead: id == "Acquiring",
+            could_lead: id == "Acquiring" && !failed.contains_key(&name.into()),
             reason: ExplainedReason {
                 id: id.into(),
                 text: id.into(),
@@ -168,7 +169,7 @@ fn the_failover_time_depends_on_the_members_the_timeout_and_the_granted_ttl() {
             .failover_time
             .map(|it| (it.seconds, it.remedy.is_some()))
     };
-    assert_eq!(time(&Case::new().unreachable("pg3")), Some((4, false)));
+    assert_eq!(time(&Case::new().unreachable("pg2")), Some((4, false)));
     let mut case = Case::new();
     case.lease.ttl_ms = Some(20_000);
     for (timeout_s, expected) in [(60, (22, true)), (10, (12, false)), (0, (3, false))] {
@@ -212,14 +213,9 @@ fn each_problem_has_an_id_and_a_level() {
 
 #[test]
 fn an_unreachable_member_is_no_successor() {
-    let case = Case::new().unreachable("pg3");
-    let failover = case.summary().failover;
-    assert!(
-        failover.text.to_string().starts_with("pg2 "),
-        "{failover:?}"
-    );
-
-    let mut case = case.synchronous(SyncMode::On, 0, &["pg3"]);
+    let mut case = Case::new()
+        .unreachable("pg3")
+        .synchronous(SyncMode::On, 0, &["pg3"]);
     case.reasons[0].1 = "NotSynchronous";
     assert_eq!(of(&case.summary().failover), (Warning, No));
     let failover = case.unreachable("pg1").summary().failover;
@@ -227,11 +223,7 @@ fn an_unreachable_member_is_no_successor() {
 }
 
 #[test]
-fn a_failover_needs_a_quorum_the_dcs_and_no_maintenance_mode() {
-    let quorum = Case::new().synchronous(SyncMode::Quorum, 1, &["pg2", "pg3"]);
-    assert_eq!(quorum.summary().failover.answer, Yes);
-    assert_eq!(quorum.unreachable("pg3").summary().failover.answer, No);
-
+fn a_failover_needs_the_dcs_and_no_maintenance_mode() {
     let mut paused = Case::new();
     paused.status.settings.pause = true;
     assert_eq!(of(&paused.summary().failover), (Warning, No));
@@ -254,7 +246,7 @@ fn commits_are_safe_only_while_they_wait_for_a_standby() {
     assert_eq!(of(&alone.summary().data_loss), (Warning, Yes));
     alone.status.settings.sync.strict = true;
     let summary = alone.summary();
-    assert_eq!(summary.data_loss.answer, No);
+    assert_eq!(summary.data_loss.answer, Yes);
     assert_eq!(ids(&summary), ["commits_blocked", "unreachable"]);
 
     let mut rejected = case().reports("pg3", json!({"replication_state": null}));
@@ -271,6 +263,25 @@ fn commits_are_safe_only_while_they_wait_for_a_standby() {
         valid: true,
     });
     assert_eq!(of(&local.summary().data_loss), (Warning, Yes));
+}
+
+#[test]
+fn no_data_loss_is_promised_only_by_a_quorum_of_the_current_key() {
+    let case = || Case::new().synchronous(SyncMode::Quorum, 1, &["pg2", "pg3"]);
+    let answer = |case: Case| case.summary().data_loss.answer;
+    assert_eq!(
+        (answer(case()), answer(case().unreachable("pg1"))),
+        (No, No)
+    );
+    assert_eq!(answer(case().unreachable("pg3")), Yes);
+    assert_eq!(answer(case().unreachable("pg1").unreachable("pg3")), Yes);
+    assert_eq!(
+        answer(case().reports("pg3", json!({"role": "primary"}))),
+        Yes
+    );
+    let mut outdated = case();
+    outdated.status.dcs_lost_since = Some(NOW);
+    assert_eq!(answer(outdated), Unknown);
 }
 
 #[test]

@@ -106,11 +106,11 @@ fn a_member_whose_acquisition_is_refused_keeps_trying_but_is_no_successor() {
     let case =
         alone(replica()).with_cluster(|it| it.members.retain(|name, _| name.as_str() == "a"));
     let (mut view, now) = case.build();
-    assert!(crate::explain::successors(&view, now)[0].could_lead);
+    assert!(crate::explain::successors(&view, &Default::default(), now)[0].could_lead);
     let denied = pgherd_types::DcsError::Denied("permission denied".into());
     view.apply(crate::Observation::AcquireRefused(denied), now);
     assert_eq!(crate::decide(&view, now).role, crate::Action::Acquire);
-    assert!(!crate::explain::successors(&view, now)[0].could_lead);
+    assert!(!crate::explain::successors(&view, &Default::default(), now)[0].could_lead);
     assert!(super::table::published(&view, now.mono).is_some());
 }
 

@@ -98,21 +98,22 @@ fn every_cause_of_ineligibility_is_reported() {
     );
 }
 
+fn synchronous(mode: SyncMode, quorum: u32, standbys: &'static [&'static str]) -> Case {
+    following(1000, 2000)
+        .with_view(move |view| view.settings.sync.mode = mode)
+        .with_cluster(move |cluster| {
+            let standbys = standbys.iter().map(|name| (*name).into()).collect();
+            cluster.sync = SyncSeen::Valid(SyncKey {
+                mod_revision: Revision::new(3),
+                leader: Some("b".into()),
+                quorum,
+                standbys,
+            });
+        })
+}
+
 #[test]
 fn in_a_synchronous_mode_only_members_of_the_sync_key_are_eligible() {
-    let synchronous = |mode, quorum, standbys: &'static [&'static str]| {
-        following(1000, 2000)
-            .with_view(move |view| view.settings.sync.mode = mode)
-            .with_cluster(move |cluster| {
-                let standbys = standbys.iter().map(|name| (*name).into()).collect();
-                cluster.sync = SyncSeen::Valid(SyncKey {
-                    mod_revision: Revision::new(3),
-                    leader: Some("b".into()),
-                    quorum,
-                    standbys,
-                });
-            })
-    };
     assert_eq!(
         now(synchronous(SyncMode::On, 0, &["a"])),
         "a:Acquiring b:leads LeaderWithLock c:!NotSynchronous",
@@ -125,9 +126,29 @@ fn in_a_synchronous_mode_only_members_of_the_sync_key_are_eligible() {
 }
 
 #[test]
+fn a_member_that_has_failed_with_its_key_intact_neither_wins_nor_votes() {
+    let without_c = |case: Case| {
+        let (view, now) = case.build();
+        let members = [("c".into(), "it is unreachable".into())].into();
+        let losses = Losses {
+            site: None,
+            members,
+        };
+        let successors = successors(&view, &losses, now);
+        Vec::from_iter(successors.iter().map(|member| member.could_lead))
+    };
+    assert_eq!(without_c(following(900, 1000)), [true, false]);
+    let quorum = synchronous(SyncMode::Quorum, 1, &["a", "c"]);
+    assert_eq!(without_c(quorum), [false, false]);
+}
+
+#[test]
 fn the_failed_leader_is_not_evaluated() {
     let (view, now) = following(1000, 900).build();
-    assert_eq!(shown(&successors(&view, now)), "a:Acquiring c:!PeerAhead");
+    assert_eq!(
+        shown(&successors(&view, &Losses::default(), now)),
+        "a:Acquiring c:!PeerAhead"
+    );
     let decision = without_leader(&view, now).unwrap();
     assert_eq!(
         (decision.role, decision.reason.id()),
@@ -144,7 +165,10 @@ fn the_failed_leader_is_not_evaluated() {
         shown(&candidates(&view, now)),
         "a:leads LeaderWithLock b:Acquiring c:Acquiring"
     );
-    assert_eq!(shown(&successors(&view, now)), "b:Acquiring c:Acquiring");
+    assert_eq!(
+        shown(&successors(&view, &Losses::default(), now)),
+        "b:Acquiring c:Acquiring"
+    );
     assert_eq!(
         without_leader(&view, now),
         None,
@@ -163,7 +187,7 @@ fn explaining_does_not_change_the_view() {
     let before = format!("{view:?}");
     let _ = (
         candidates(&view, now),
-        successors(&view, now),
+        successors(&view, &Losses::default(), now),
         without_leader(&view, now),
     );
     assert_eq!(format!("{view:?}"), before);

@@ -18,8 +18,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, Error, FencingVote, Instant, MemberName, NodeRequest, NodeRequestResult, NodeStatus,
-    Now, Operation, PeerStatus, PostgresState, Reach, Resignation, Revision, Settings, SyncNames,
+    Cluster, Error, FencingVote, Instant, Losses, MemberName, NodeRequest, NodeRequestResult,
+    NodeStatus, Now, Operation, PeerStatus, PostgresState, Reach, Resignation, Revision, Settings,
+    SyncNames,
 };
 
 /// The facts behind a decision that [`NodeStatus`] does not contain.
@@ -120,14 +121,9 @@ impl Node {
         explain::candidates(&self.view, now)
     }
 
-    /// Like [`Self::candidates`], without the current leader.
-    pub fn successors(&self, now: Now) -> Vec<Candidate> {
-        explain::successors(&self.view, now)
-    }
-
-    /// Like [`Self::successors`], if all members of this site fail too.
-    pub fn successors_outside(&self, site: &str, now: Now) -> Vec<Candidate> {
-        explain::successors_outside(&self.view, site, now)
+    /// Like [`Self::candidates`], without the current leader, and with further losses.
+    pub fn successors(&self, losses: &Losses, now: Now) -> Vec<Candidate> {
+        explain::successors(&self.view, losses, now)
     }
 
     /// Why a failover must wait for the lease to expire; `None` if early failover is available.

@@ -4,7 +4,8 @@
 //! after a switch to mode `on`. If the key is unreadable or has disappeared, the last valid key
 //! still applies.
 
-use pgherd_types::{Lsn, SyncKey, SyncMode, SyncName, SyncSeen, Timeline};
+use alloc::vec::Vec;
+use pgherd_types::{Lsn, SyncKey, SyncMode, SyncName, SyncNames, SyncSeen, Timeline};
 
 /// The election rule for one node.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -149,6 +150,25 @@ pub fn votes(
         ahead: peers().find(blocks).map(|peer| peer.name.clone()),
         is_key_leader: key.is_led_by(me),
     }
+}
+
+/// Whether the most advanced of these members is certain to have every commit that was acknowledged
+/// under this key. That is the case if it would win a ballot among them, whatever its tags.
+pub fn have_all_commits(key: &SyncKey, members: &SyncNames) -> bool {
+    let ballot = Ballot {
+        key: key.clone(),
+        remembered: false,
+        members_only: false,
+    };
+    let (timeline, position) = (Some(Timeline(1)), Lsn(1));
+    let peer = |name: &SyncName| Peer {
+        name: name.clone(),
+        position,
+        timeline,
+        in_recovery: true,
+    };
+    let peers = Vec::from_iter(members.iter().map(peer));
+    (members.iter()).any(|name| votes(&ballot, name, (timeline, position), &peers).wins())
 }
 
 #[cfg(test)]

@@ -624,7 +624,7 @@ fn a_candidate_that_cannot_catch_up_is_no_successor() {
             cluster.members.get_mut(&"a".into()).unwrap().doc.trouble = trouble.map(Into::into);
         });
         let (view, now) = case.build();
-        crate::explain::successors(&view, now)[0].could_lead
+        crate::explain::successors(&view, &Default::default(), now)[0].could_lead
     };
     assert!(could_lead(None));
     assert!(!could_lead(Some("the WAL segment has been removed")));
