@@ -4,7 +4,7 @@
 //! An exemption follows from the simulated world, which includes the observations that an agent
 //! has received ([`evidence`]), and never from the kernel's state. The exceptions are the
 //! invariants that are defined by what an agent reports: the warning about an unsafe slot
-//! ([`slots`]) and the predicted failover ([`deadlines`]).
+//! ([`slots`]), the predicted failover ([`deadlines`]) and its [`statements`].
 //! `tests/independence.rs` enforces this rule, and [`exemptions`] limits how often each applies.
 //!
 //! # Exemptions for operator actions
@@ -52,6 +52,7 @@
 //!   but the last primary, because the keys no longer show who has every commit.
 //! - etcd was restored and a member has lost its data: L1, and the run ends. That member may have
 //!   had the last commits.
+//! - A standby cannot read the DCS: A3, because it must serve queries during an outage of the DCS.
 //! - A member's timeline is not in the leader's history: L2 for this member, which may have the
 //!   only copy of those commits. This does not apply if the current leader skipped that timeline
 //!   in a synchronous election, which proves that it has no acknowledged commit.
@@ -72,6 +73,7 @@ pub mod restore;
 pub mod rollback;
 pub mod safety;
 pub mod slots;
+pub mod statements;
 pub mod sync;
 
 use crate::postgres::Data;
@@ -105,6 +107,8 @@ pub struct Checks {
     pub consumer: slots::Consumer,
     /// When the leader first published each logical slot.
     pub slots_published: BTreeMap<&'static str, u64>,
+    /// State for A1 to A3.
+    pub statements: statements::Statements,
     /// State for S3 and S5.
     pub guarantee: sync::QuorumGuarantee,
     /// Milliseconds from healing all faults until a primary last became available.
@@ -148,6 +152,7 @@ impl Checks {
             settled_since: None,
             consumer: slots::Consumer::default(),
             slots_published: BTreeMap::new(),
+            statements: Default::default(),
             guarantee: sync::QuorumGuarantee::default(),
             healed_after: None,
             eligible_since: None,

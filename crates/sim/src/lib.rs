@@ -49,6 +49,7 @@ pub mod sites;
 pub mod slots;
 pub mod slow_links;
 pub mod slow_primary;
+pub mod statements;
 pub mod storage;
 pub mod store;
 pub mod sync_manager;

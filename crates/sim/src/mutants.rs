@@ -45,6 +45,9 @@
 //! LagLimitOnStepDown        L10          a failing leader rejects a lagging synchronous standby
 //! DivergedStandbyAdmitted   S14          a standby that is ahead on a former timeline is listed
 //! StandbyProgressIgnored    L15          the last standby is dropped while it is catching up
+//! AnyVoterCountsAsComplete  A1           one quorum standby is said to have every commit
+//! WaitingCommitsUnreported  A2           the status omits commits that wait for a standby
+//! AbandonedDataServed       A3           a diverged standby passes its health check
 //! ```
 
 use crate::faults::Fault;
@@ -86,10 +89,16 @@ pub enum InjectedBug {
     QueriesOutrankReplay,
     /// The `failover` key lacks the operator's statement that the primary is down.
     DownStatementIgnored,
+    /// The assessment ignores the quorum in the `sync` key.
+    AnyVoterCountsAsComplete,
+    /// The published status omits the waiting commits.
+    WaitingCommitsUnreported,
+    /// The published status omits a standby's divergence.
+    AbandonedDataServed,
 }
 
 /// Every injected bug, by its command-line name.
-pub const ALL: [(&str, InjectedBug); 42] = [
+pub const ALL: [(&str, InjectedBug); 45] = [
     ("NoMargin", InjectedBug::Kernel(Mutant::NoMargin)),
     (
         "PromoteWithoutLock",
@@ -183,6 +192,15 @@ pub const ALL: [(&str, InjectedBug); 42] = [
         "StandbyProgressIgnored",
         InjectedBug::Kernel(Mutant::StandbyProgressIgnored),
     ),
+    (
+        "AnyVoterCountsAsComplete",
+        InjectedBug::AnyVoterCountsAsComplete,
+    ),
+    (
+        "WaitingCommitsUnreported",
+        InjectedBug::WaitingCommitsUnreported,
+    ),
+    ("AbandonedDataServed", InjectedBug::AbandonedDataServed),
 ];
 
 const fn early(fault: EarlyFault) -> InjectedBug {
@@ -275,7 +293,11 @@ impl InjectedBug {
                 &[Fault::NodeDeath]
             }
             Self::Kernel(Mutant::SiteIgnored) => &crate::sites::FAULTS,
-            Self::BlindToSyncKey | Self::CountsReplayed => &[
+            Self::BlindToSyncKey
+            | Self::CountsReplayed
+            | Self::AnyVoterCountsAsComplete
+            | Self::WaitingCommitsUnreported
+            | Self::AbandonedDataServed => &[
                 Fault::NodeDeath,
                 Fault::Isolation,
                 Fault::PeerCut,
@@ -302,6 +324,9 @@ impl InjectedBug {
             | Self::HotStandbyRequired
             | Self::QueriesOutrankReplay
             | Self::DownStatementIgnored
+            | Self::AnyVoterCountsAsComplete
+            | Self::WaitingCommitsUnreported
+            | Self::AbandonedDataServed
             | Self::ConsumersDoNotWait => None,
         };
         Setup {
@@ -338,7 +363,10 @@ impl InjectedBug {
             Self::TakeoverRecordIgnored => {
                 Setup::flapping(seed, SyncMode::Quorum, self.faults()).on(Store::Kubernetes)
             }
-            Self::CountsReplayed => setup.synchronous(&[SyncMode::Quorum]),
+            Self::CountsReplayed | Self::AnyVoterCountsAsComplete => {
+                setup.synchronous(&[SyncMode::Quorum])
+            }
+            Self::WaitingCommitsUnreported => Setup::with_slow_links(seed),
             Self::Kernel(Mutant::Early(EarlyFault::RevisionNotCompared)) => {
                 Setup::flapping(seed, SyncMode::On, self.faults())
             }
@@ -368,7 +396,7 @@ impl InjectedBug {
                 setup.settings.check_timeline = true;
                 setup
             }
-            Self::Kernel(_) => setup,
+            Self::Kernel(_) | Self::AbandonedDataServed => setup,
         }
     }
 }

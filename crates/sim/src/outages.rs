@@ -122,10 +122,7 @@ impl Setup {
 impl World {
     /// What `pgherd status` would show on node `n`.
     fn predicted_failover(&self, n: usize) -> Option<Predicted> {
-        let kernel = &self.nodes[n].agent.as_ref()?.kernel;
-        let successors = kernel.successors(self.clocks(n));
-        successors.iter().find(|it| it.could_lead)?;
-        Some(match kernel.early_failover_obstacle() {
+        Some(match self.summary(n)?.failover_time?.cause {
             None => Predicted::Early,
             Some(_) => Predicted::AfterTtl,
         })

@@ -528,6 +528,9 @@ impl World {
                 node.release_abandoned_address(self.now);
             }
             self.check();
+            if ticks {
+                self.collect_statements();
+            }
             let ends_early = self.setup.random_failures
                 || self.setup.operation.is_some()
                 || self.setup.ends_early

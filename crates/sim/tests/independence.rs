@@ -31,8 +31,9 @@ const READERS: &[&str] = &[
     "note_reason",
     // The slot invariant is defined by the agent's warning.
     "note_slot_safety",
-    // L10 is defined by the agent's prediction.
-    "predicted_failover",
+    // L10 and A1 to A3 are defined by the agent's statements.
+    "node_status",
+    "summary_from",
     // L14 is defined by the agent's health check.
     "passes_primary_check",
 ];

@@ -73,6 +73,8 @@ pub enum Exemption {
     PositionsAfterRollback,
     /// Slots: a consumer loses its position after a warning.
     UnsafeSlotWarning,
+    /// A3: the standby cannot read the DCS.
+    IsolatedReplica,
 }
 
 /// A kind of run for which the exemptions have been measured.
@@ -148,6 +150,7 @@ impl Exemption {
             Self::UnverifiableHolder => [0, 0, 0, 0, 0],
             Self::PositionsAfterRollback => [8, 0, 0, 0, 0],
             Self::UnsafeSlotWarning => [7, 7, 10, 0, 5],
+            Self::IsolatedReplica => [0, 0, 0, 0, 0],
         }
     }
 

@@ -1,0 +1,121 @@
+//! A1 to A3: no member makes a claim that has been false for longer than news takes to arrive. The
+//! truth comes from the ledger and the data directories alone.
+
+use crate::checkers::exemptions::Exemption;
+use crate::network::End;
+use crate::postgres::Proc;
+use crate::world::World;
+use std::collections::BTreeMap;
+
+/// Added to the time for one poll and one timeout.
+const NEWS_MARGIN_MS: u64 = 5000;
+/// While a claim is false, the members are queried at this interval.
+const QUERY_INTERVAL_MS: u64 = 2000;
+/// After an outage, the first commit may complete this long after the cluster is called healthy.
+const FIRST_COMMIT_MS: u64 = 4000;
+
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Claim {
+    /// A1: "Data loss possible: no".
+    NoDataLoss,
+    /// A2: "Healthy: yes".
+    Healthy,
+    /// A3: this node passes `/replica`.
+    Replica(usize),
+}
+
+#[derive(Debug, Default)]
+pub struct Statements {
+    false_since: BTreeMap<Claim, u64>,
+    /// The number of acknowledged commits at the last tick.
+    commits: u64,
+    queried_at: u64,
+    /// Since when each node has been stating "Healthy" without a commit, and when it last did.
+    healthy: BTreeMap<usize, (u64, u64)>,
+}
+
+impl World {
+    /// The claims to check now. Called after the clients have written.
+    pub fn false_claims(&mut self) -> Vec<Claim> {
+        let replicas = (0..self.nodes.len()).map(Claim::Replica);
+        for claim in [Claim::NoDataLoss, Claim::Healthy]
+            .into_iter()
+            .chain(replicas)
+        {
+            let is_true = self.is_true(claim);
+            let false_since = &mut self.checks.statements.false_since;
+            match is_true {
+                true => _ = false_since.remove(&claim),
+                false => _ = false_since.entry(claim).or_insert(self.now),
+            }
+        }
+        let (now, news_ms) = (self.now, self.news_ms());
+        let statements = &mut self.checks.statements;
+        statements.commits = self.ledger.commits;
+        if now < statements.queried_at + QUERY_INTERVAL_MS {
+            return Vec::new();
+        }
+        let previous = std::mem::replace(&mut statements.queried_at, now);
+        statements.healthy.retain(|_, (_, last)| *last == previous);
+        let overdue = (statements.false_since.iter()).filter(|(_, since)| now > *since + news_ms);
+        overdue.map(|(claim, _)| *claim).collect()
+    }
+
+    /// Node `n` has made a claim from `false_claims`.
+    pub fn check_statement(&mut self, n: usize, claim: Claim, text: &str) {
+        if claim == Claim::Healthy {
+            let healthy = &mut self.checks.statements.healthy;
+            let (since, last) = healthy.entry(n).or_insert((self.now, self.now));
+            *last = self.now;
+            if self.now < *since + FIRST_COMMIT_MS {
+                return;
+            }
+        }
+        let violation = match claim {
+            Claim::NoDataLoss => "A1: no running standby has had every commit",
+            Claim::Healthy => "A2: no commit has completed",
+            Claim::Replica(_) => "A3: the node has had data from an abandoned timeline",
+        };
+        match self.statement_exemption(n, claim) {
+            Some(exemption) => self.note_exemption(exemption),
+            None => {
+                let false_ms = self.now - self.checks.statements.false_since[&claim];
+                self.fail(format!(
+                    "{violation} for {false_ms} ms, but n{} states: {text}",
+                    n + 1
+                ));
+            }
+        }
+    }
+
+    fn news_ms(&self) -> u64 {
+        let settings = &self.setup.settings;
+        self.ms(settings.loop_wait + settings.retry_timeout) + NEWS_MARGIN_MS
+    }
+
+    fn is_true(&self, claim: Claim) -> bool {
+        let data = |n: usize| self.nodes[n].pg.data.as_ref();
+        match claim {
+            Claim::NoDataLoss => (self.nodes.iter()).any(|node| {
+                let survives = node.up && node.pg.proc != Proc::Stopped && !node.pg.writable;
+                survives && (node.pg.data.iter()).any(|data| self.ledger.is_within(data))
+            }),
+            // A standby cluster has no commits of its own.
+            Claim::Healthy => {
+                self.ledger.commits > self.checks.statements.commits || self.config.standby_cluster
+            }
+            Claim::Replica(n) => {
+                let both = data(n).zip(self.serving().and_then(data));
+                both.is_none_or(|(standby, primary)| standby.on_history_of(primary))
+            }
+        }
+    }
+
+    fn statement_exemption(&self, n: usize, claim: Claim) -> Option<Exemption> {
+        let is_uninformed = self.evidence(n).dcs_is_lost || !self.net.both(End::Node(n), End::Etcd);
+        match claim {
+            Claim::Replica(_) if is_uninformed => Some(Exemption::IsolatedReplica),
+            _ => None,
+        }
+    }
+}
