@@ -1,12 +1,17 @@
 //! Logs the reason of a decision when it changes, and at least every `loop_wait`.
 
 use pgherd_kernel::Reason;
-use pgherd_types::{HandoverKind, Instant, LeaderLoss, NodeStatus};
+use pgherd_types::{Error, HandoverKind, Instant, LeaderLoss, NodeStatus, err};
 use std::time::Duration;
 
-/// What was logged last, and when.
 #[derive(Default)]
-pub(super) struct ReasonLog(Option<(String, Instant)>);
+pub(super) struct ReasonLog(Option<Logged>);
+
+struct Logged {
+    subject: String,
+    first_at: Instant,
+    last_at: Instant,
+}
 
 impl ReasonLog {
     /// The debug level adds the reason id, which is stable across releases, unlike the message.
@@ -17,11 +22,11 @@ impl ReasonLog {
             Reason::ShuttingDown { .. } => text, // log every step
             _ => reason.id(),
         };
-        let is_recent =
-            |(last, at): &(String, Instant)| last == subject && now.since(*at) < loop_wait;
-        if self.0.as_ref().is_some_and(is_recent) {
+        let same = self.0.as_ref().filter(|it| it.subject == subject);
+        if same.is_some_and(|it| now.since(it.last_at) < loop_wait) {
             return;
         }
+        let first_at = same.map_or(now, |it| it.first_at);
         let level = match reason {
             // Members that are not the candidate lose a planned election for these reasons.
             Reason::QuorumNotReached { .. } | Reason::LagTooLarge { .. }
@@ -37,9 +42,28 @@ impl ReasonLog {
             (None, Some(progress)) => log::log!(level, "{text}: {progress}"),
             (None, None) => log::log!(level, "{text}"),
         }
+        if let Some(warning) = overdue(reason, now.since(first_at), status.settings.ttl) {
+            log::warn!("{warning}");
+        }
         log::debug!("reason id: {}", reason.id());
-        self.0 = Some((subject.to_owned(), now));
+        self.0 = Some(Logged {
+            subject: subject.to_owned(),
+            first_at,
+            last_at: now,
+        });
     }
+}
+
+/// The warning for a reason that is routine unless it lasts. An election in the DCS can renew every
+/// lease once.
+fn overdue(reason: &Reason, lasted: Duration, ttl: Duration) -> Option<Error> {
+    (matches!(reason, Reason::LeaderKeyNamesUsButIsNotOurs { .. }) && lasted > 2 * ttl).then(|| {
+        err!(
+            "the lease of the leader key has not expired in {} s",
+            lasted.as_secs(),
+            hint = "check whether two nodes have the same name"
+        )
+    })
 }
 
 /// Whether the leader has just released the lock on purpose, and a successor is still expected.
@@ -154,6 +178,15 @@ mod tests {
     use super::*;
     use log::Level;
     use pgherd_types::Lsn;
+
+    #[test]
+    fn a_duplicate_name_is_suspected_only_if_the_lease_does_not_expire() {
+        let reason = Reason::LeaderKeyNamesUsButIsNotOurs { me: "a".into() };
+        let ttl = Duration::from_secs(30);
+        assert_eq!(overdue(&reason, ttl, ttl), None);
+        assert!(overdue(&reason, 3 * ttl, ttl).is_some());
+        assert_eq!(overdue(&Reason::StillStarting, 3 * ttl, ttl), None);
+    }
 
     #[test]
     fn a_failure_is_never_informational_and_a_planned_change_always_is() {

@@ -271,7 +271,7 @@ pub enum Reason {
     /// This node skips leader elections for `ttl` seconds after a failure of its `pre_promote`
     /// script.
     PromotionRefusedLately,
-    /// The new leader is running the `pre_promote` script, if one is configured.
+    /// The new leader is preparing its promotion, which includes any `pre_promote` script.
     RunningPrePromote,
     /// This node delays its next promotion because PostgreSQL failed during or after the previous
     /// one.
@@ -391,7 +391,8 @@ pub enum Reason {
     LeaderKeyWithoutMember { leader: MemberName },
     /// The leader key is not attached to a lease and will never expire.
     LeaderKeyWithoutLease { leader: MemberName },
-    /// The leader key names this node but is attached to the lease of another agent.
+    /// The leader key names this node but is attached to another lease, usually its own from before
+    /// a reboot.
     LeaderKeyNamesUsButIsNotOurs { me: MemberName },
     /// The leader key names this node but has no lease, and is being removed to allow an election.
     RemovingKeyWithoutLease,

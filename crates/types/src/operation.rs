@@ -155,7 +155,7 @@ impl Operation {
             Self::Follow { .. } => "upstream change",
             Self::CopySlots { .. } | Self::CheckSlotCopy { .. } => "logical slot copy",
             Self::CheckRemoteSite { .. } => "check of the other site",
-            Self::PrePromote => "pre_promote",
+            Self::PrePromote => "preparation for promotion",
             Self::Promote { .. } => "promote",
             Self::Stop { .. } => "PostgreSQL shutdown",
             Self::Upgrade(_) => "major upgrade",

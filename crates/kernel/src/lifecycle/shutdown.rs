@@ -37,9 +37,11 @@ pub fn shut_down(view: &View, now: Instant) -> Verdict {
         if let Some(verdict) = archiving(view, running, now) {
             return verdict;
         }
-        let reason = Reason::ShuttingDown {
-            step: "waiting for the running operation",
+        let step = match running.is_stop() {
+            true => "waiting for PostgreSQL to stop",
+            false => "cancelling the running operation",
         };
+        let reason = Reason::ShuttingDown { step };
         return if running.is_stop() || running.cancelled {
             Verdict::hold(reason)
         } else {

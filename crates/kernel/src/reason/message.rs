@@ -283,9 +283,7 @@ impl Reason {
                 "backoff: skip leader race after pre_promote script failure and releasing the lock \
                  voluntarily",
             ),
-            Self::RunningPrePromote => err!(
-                "preparing for promotion: running the pre_promote script, if one is configured"
-            ),
+            Self::RunningPrePromote => err!("preparing for promotion"),
             Self::PromotionBackoff { failures } => err!(
                 "delaying the next promotion because PostgreSQL failed as the primary (failure \
                  {failures})",
@@ -689,9 +687,8 @@ impl Reason {
                 command = store.delete_command("leader")
             ),
             Self::LeaderKeyNamesUsButIsNotOurs { me } => err!(
-                "the leader key names {me} but is attached to another agent's lease; waiting for \
-                 it to expire",
-                hint = "if this persists, check whether two nodes have the same name"
+                "the leader key names {me} but is attached to another lease, as after a reboot; \
+                 waiting up to ttl for that lease to expire"
             ),
             Self::RemovingKeyWithoutLease => err!(
                 "the leader key names this node but has no lease, which blocks leader elections; \
