@@ -148,7 +148,10 @@ impl fmt::Display for FailoverSummary {
             _ => ("failover", "detection"),
         };
         let (former, leader, timeline) = (&self.former, &self.leader, self.timeline);
-        write!(f, "{kind} from {former} to {leader} completed")?;
+        match former == leader {
+            true => write!(f, "re-election of the primary {leader} completed")?,
+            false => write!(f, "{kind} from {former} to {leader} completed")?,
+        }
         if let total @ Some(_) = self.total_ms() {
             write!(f, " in {}", seconds(total))?;
         }
@@ -169,7 +172,7 @@ impl fmt::Display for FailoverSummary {
             }
         }
         if self.synchronous {
-            f.write_str(", but no synchronously replicated commit")?;
+            f.write_str(", but synchronously replicated commits are preserved")?;
         }
         Ok(())
     }

@@ -126,6 +126,9 @@ fn an_expired_lease_is_summarized_with_its_phases() {
         "failover from b to a completed in 30.500 s on timeline 2 (detection 30.000 s, election \
          0.200 s, promotion 0.300 s); cause: the leader's lease expired; WAL may have been lost"
     );
+    let leader = summary.former.clone();
+    let text = FailoverSummary { leader, ..summary }.to_string();
+    assert!(text.starts_with("re-election of the primary b completed"));
 }
 
 #[test]
