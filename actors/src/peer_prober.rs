@@ -114,6 +114,9 @@ pub(crate) async fn ask(client: Rc<PeerClient>, peer: PeerTarget, purpose: &str)
         .await
         .unwrap_or_else(late);
     match &response {
+        PeerResponse::Silent(Silence::NoPosition) => {
+            log::info!("{purpose}: {name} responds, but its PostgreSQL reports no WAL position")
+        }
         PeerResponse::Silent(cause) => {
             log::info!("{purpose}: could not get the status of {name} at {api_url}: {cause}")
         }
