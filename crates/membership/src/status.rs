@@ -164,13 +164,36 @@ impl StoreStatus {
         if self.id.is_none() {
             return "not available yet".into();
         }
-        let outlook = match (self.quorum, self.failures_tolerated) {
-            (false, _) => "no quorum".into(),
-            (true, 0) => "survives no failure".into(),
-            (true, failures) => format!("survives the loss of {failures}"),
+        if !self.quorum {
+            return self.summary_without_quorum();
+        }
+        let outlook = match self.failures_tolerated {
+            0 => "survives no failure".into(),
+            failures => format!("survives the loss of {failures}"),
         };
         let (healthy, voters) = (self.healthy_voters(), self.voters());
         format!("{healthy} of {voters} voters; {outlook}")
+    }
+
+    /// Without a quorum no voter is healthy, not even one that is running, so none is counted.
+    fn summary_without_quorum(&self) -> String {
+        let voters = self.voters();
+        if voters == 0 {
+            return "no quorum".into();
+        }
+        let text = format!(
+            "no quorum, which needs {} of {voters} voters",
+            majority(voters)
+        );
+        let unreachable: Vec<_> = self
+            .in_state(MemberState::Voter)
+            .filter(|voter| voter.role.is_none() && voter.version.is_none())
+            .map(|voter| voter.name.as_str())
+            .collect();
+        match unreachable.is_empty() {
+            true => text,
+            false => format!("{text}; unreachable: {}", unreachable.join(", ")),
+        }
     }
 
     fn in_state(&self, state: MemberState) -> impl Iterator<Item = &MemberStatus> {
@@ -384,8 +407,11 @@ mod tests {
         assert_eq!(problems, ["store_member_down"]);
         facts.probes.clear();
         let (summary, problems) = summary_and_problems(&facts);
-        assert_eq!(summary, "0 of 3 voters; no quorum");
+        assert_eq!(summary, "no quorum, which needs 2 of 3 voters");
         assert_eq!(problems, ["store_no_quorum"]);
+        let others: Vec<_> = core::mem::take(&mut facts.peers).into_keys().collect();
+        let (summary, _) = summary_and_problems(&facts);
+        assert!(summary.ends_with(&format!("; unreachable: {}", others.join(", "))));
     }
 
     #[test]
