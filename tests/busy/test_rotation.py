@@ -94,7 +94,7 @@ def test_no_write_fails_and_no_old_secret_works(cluster: RotatingCluster, pgherd
         with pytest.raises(OSError, match="(?i)alert|reset|EOF|pipe"):
             replace(cluster.etcd_of(node).rest, tls=tls_context(node.store_dir / "ca.crt", old_identity)).get("/version")
     refusal = subprocess.run([*pgherd.cli, "-c", old_file, "store", "status"], capture_output=True, text=True, check=False, timeout=60)
-    assert refusal.stderr.count("invalid signature") == 3
+    assert refusal.stderr.count("invalid signature") == 3 and "--update-secrets" in refusal.stderr
 
     new = secrets_of(primary)
     assert {name for name, value in new.items() if value in witness.config_file.read_text()} == {"store", "restapi"}

@@ -168,7 +168,7 @@ impl Link {
     /// meant for this agent.
     pub async fn receive(&self, envelope: &Value) -> Result<Value> {
         let received = self.published.load_full();
-        let request = Request::open(envelope, &received.secret)?;
+        let request = Request::open(envelope, &received.secret).map_err(RequestError::into_wire)?;
         let MemberOptions { scope, name, .. } = &received.options;
         if request.scope != *scope || request.to != *name {
             let (name, scope) = (name.clone(), scope.clone());

@@ -42,6 +42,16 @@ impl RequestError {
         }
     }
 
+    /// The error response. Its texts stay those of earlier releases.
+    pub(crate) fn into_wire(self) -> Error {
+        match self {
+            Self::WrongSecret => {
+                Error::from(WRONG_SECRET).with_hint("set the same store.secret on all nodes")
+            }
+            other => other.into(),
+        }
+    }
+
     pub const fn is_rejection(&self) -> bool {
         !matches!(self, Self::Timeout(_) | Self::Failed(_))
     }
@@ -51,9 +61,11 @@ impl From<RequestError> for Error {
     fn from(error: RequestError) -> Self {
         match error {
             RequestError::Timeout(limit) => err!("no response within {} s", limit.as_secs()),
-            RequestError::WrongSecret => {
-                Self::from(WRONG_SECRET).with_hint("set the same store.secret on all nodes")
-            }
+            RequestError::WrongSecret => Self::from(WRONG_SECRET).with_hint(
+                "set the same store.secret on all nodes; on a member that has missed a rotation, \
+                 run pgherd init --join --update-secrets with a new token from pgherd join-token \
+                 NAME, and restart pgherd",
+            ),
             RequestError::OtherAgent { name, scope } => {
                 let [prefix, separator] = OTHER_AGENT;
                 err!("{prefix}{name}{separator}{scope}").with_hint("correct store.members")
@@ -86,7 +98,7 @@ mod tests {
                 "this address belongs to n1 of cluster db; hint: correct store.members",
             ),
         ] {
-            assert_eq!(error.to_string(), text);
+            assert_eq!(error.clone().into_wire().to_string(), text);
             assert_eq!(RequestError::from_wire(text), error);
         }
     }
