@@ -205,22 +205,30 @@ fn is_standby(cluster: &Cluster) -> bool {
 }
 
 fn status(cluster: &Cluster, old: Option<&MemberName>) -> String {
-    let member = |name: &MemberName| {
-        let doc = cluster.doc_of(name);
-        let role = doc.and_then(|doc| doc.role).map_or("unknown", Role::as_str);
-        format!(
-            "{name} is {role}, {}",
-            doc.map_or("unknown", |doc| doc.state.as_str())
-        )
-    };
     let leader = cluster.leader.as_ref().map(|leader| &leader.name);
-    let Some(old) = old.or(leader) else {
-        return "no leader".to_owned();
+    let lock = match leader {
+        Some(name) => format!(
+            "{name} holds the leader lock and {}",
+            activity(cluster, name)
+        ),
+        None => "the cluster has no leader".to_owned(),
     };
-    match leader {
-        None => format!("no leader; {}", member(old)),
-        Some(leader) if leader == old => format!("leader {}", member(leader)),
-        Some(leader) => format!("leader {}; {}", member(leader), member(old)),
+    match old.filter(|old| Some(*old) != leader) {
+        Some(old) => format!("{lock}; the former leader {old} {}", activity(cluster, old)),
+        None => lock,
+    }
+}
+
+/// What the member key shows, as the predicate of a sentence.
+fn activity(cluster: &Cluster, name: &MemberName) -> String {
+    let Some(doc) = cluster.doc_of(name) else {
+        return "has no member key".to_owned();
+    };
+    match doc.role.filter(|_| doc.is_running()) {
+        Some(Role::Primary) => "is running as a primary".to_owned(),
+        Some(Role::StandbyLeader) => "is running as a standby leader".to_owned(),
+        Some(Role::Replica) => "is in recovery".to_owned(),
+        _ => format!("is in state \"{}\"", doc.state),
     }
 }
 
@@ -246,6 +254,11 @@ mod tests {
             members: [member("new", Role::Primary, "running")].into(),
             ..Cluster::default()
         };
+        assert_eq!(
+            status(&cluster, Some(&"old".into())),
+            "new holds the leader lock and is running as a primary; the former leader old has no \
+             member key"
+        );
         let change = Change {
             action: "promote",
             section: Value::Null,
