@@ -37,10 +37,7 @@ pub(crate) fn start_or_take_over(
             .and_then(|other| Spawned::started_externally(server, other));
         let last_failure = failure.take();
         if let Some(other) = other {
-            log::warn!(
-                "PostgreSQL was started outside pgherd (pid {}); managing that server from now on",
-                other.pid()
-            );
+            log_takeover(server, other.pid());
             match ready(&other) {
                 Ok(()) => return Ok(()),
                 // The other server has exited, so the next iteration starts pgherd's own.
@@ -68,6 +65,18 @@ pub(crate) fn start_or_take_over(
             hint = "see the server log"
         ))
     }))
+}
+
+/// A server keeps starting after its operation was cancelled, and after its agent has exited. Only
+/// the first of these can be told from a start with `pg_ctl`.
+fn log_takeover(server: &Postgres, pid: i32) {
+    match *server.findings.spawned_pid.lock() == Some(pid) {
+        true => log::info!("PostgreSQL is already running (pid {pid}); not starting it again"),
+        false => log::warn!(
+            "PostgreSQL is already running (pid {pid}), started by another process such as pg_ctl \
+             or the previous agent; managing that server from now on"
+        ),
+    }
 }
 
 /// Finds the server that was started here outside pgherd. Waits if one is being started.

@@ -165,8 +165,8 @@ fn kill_foreign_primary(
     };
     server.kill_all()?;
     bail!(
-        "PostgreSQL was started outside pgherd (pid {}) while this node must not be primary; \
-         pgherd stopped it",
+        "PostgreSQL (pid {}) was running without standby.signal while this node must not be \
+         primary; pgherd stopped it",
         other.pid
     )
 }
@@ -339,6 +339,7 @@ pub(crate) fn spawn(
         true => orphan::spawn(command, dir)?,
         false => spawn_child(command)?,
     };
+    *server.findings.spawned_pid.lock() = Some(pid);
     Ok(Spawned {
         pid,
         exit,

@@ -31,6 +31,8 @@ pub(crate) struct Findings {
     pub warm_wal_end: WarmWalEnd,
     /// Operations must not wait for a session while this is set.
     pub catalog_lock: CatalogLock,
+    /// The pid of the last postmaster that this agent has started.
+    pub spawned_pid: Mutex<Option<i32>>,
     /// The titles of the primary's processes when it last rejected the monitoring query.
     pub process_titles: Mutex<BTreeMap<i32, String>>,
     /// The postmaster that is known to have written its shutdown checkpoint. A stop and an
