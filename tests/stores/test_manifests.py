@@ -136,7 +136,8 @@ class TestManifests:
             with Network() as network, InitCluster(class_dir / "init", pgherd, 3, network) as servers:
                 expected = servers.node_config(servers.nodes[0])
             del expected["bootstrap"]["dcs"]["postgresql"]["pg_hba"]
-            assert yaml.safe_load(pod.config_file.read_text())["bootstrap"] == expected["bootstrap"]
+            config = yaml.safe_load(pod.config_file.read_text())
+            assert (config["bootstrap"], config["log"]) == (expected["bootstrap"], expected["log"])
             # The WAL sizes also depend on this machine's volume.
             memory = {name: value for name, value in expected["postgresql"]["default_parameters"].items() if "wal" not in name}
             assert {name: query_value(dsn, f"SHOW {name}") for name in memory} == memory

@@ -1,4 +1,7 @@
+{{- $log := dict "deduplicate_heartbeat_logs" true }}
 {{- with lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-pgherd") }}
+{{- /* An upgrade keeps the release's logging. */}}
+{{- $log = get .data "pgherd.yml" | fromYaml | dig "log" dict }}
 {{- $source := get .data "pgherd.yml" | fromYaml | dig "bootstrap" "from_backup" dict }}
 {{- if and $.Values.fromBackup (ne (toJson $.Values.fromBackup) (toJson $source)) }}
 {{- fail "fromBackup applies only to a new installation; hint: install under another name, or run helm uninstall first and delete the volumes and ConfigMaps" }}
@@ -27,3 +30,6 @@ data:
         postgresql:
           use_pg_rewind: true
           parameters: {{ include "pgherd.parameters" . }}
+    {{- with $log }}
+    log: {{ toJson . }}
+    {{- end }}

@@ -40,7 +40,13 @@ struct Logger {
     lines: env_logger::Logger,
     queue: Queue,
     /// The last heartbeat, which is suppressed until it changes. `None` if deduplication is off.
-    last_heartbeat: Option<Mutex<String>>,
+    last_heartbeat: Option<Mutex<Option<Heartbeat>>>,
+}
+
+#[derive(PartialEq)]
+struct Heartbeat {
+    target: String,
+    text: String,
 }
 
 /// Refreshes the cached time zone after each line.
@@ -153,14 +159,15 @@ impl Logger {
             return false;
         };
         let text = record.args().to_string();
-        let is_heartbeat = HEARTBEATS.iter().any(|begin| text.starts_with(begin));
-        if !is_heartbeat {
+        let mut last = last.lock();
+        if !HEARTBEATS.iter().any(|begin| text.starts_with(begin)) {
+            // After another decision, the next heartbeat shows that the incident is over.
+            last.take_if(|it| it.target == record.target() && record.level() <= log::Level::Info);
             return false;
         }
-        let mut last = last.lock();
-        let repeats = *last == text;
-        *last = text;
-        repeats
+        let target = record.target().to_owned();
+        let heartbeat = Some(Heartbeat { target, text });
+        std::mem::replace(&mut *last, heartbeat) == *last
     }
 }
 
@@ -169,28 +176,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_heartbeat_is_written_when_it_changes() {
+    fn a_heartbeat_is_written_when_it_changes_or_follows_another_decision() {
         let queue = Queue::start(1, Box::new(std::io::sink()), |_| String::new()).unwrap();
         let logger = Logger {
             lines: Builder::new().build(),
             queue,
             last_heartbeat: Some(Mutex::default()),
         };
-        let repeats = |text: &str| {
-            logger.repeats_heartbeat(&Record::builder().args(format_args!("{text}")).build())
-        };
-        let texts = [
-            "no action. I lead",
-            "no action. I lead",
-            "x",
-            "x",
-            "no action. I lead",
-            "PAUSE: no action",
-            "no action. I lead",
-        ];
-        assert_eq!(
-            texts.map(repeats),
-            [false, true, false, false, true, false, false]
-        );
+        for (target, text, is_suppressed) in [
+            ("decisions", "no action. I am the leader", false),
+            ("decisions", "no action. I am the leader", true),
+            ("slots", "created a slot", false),
+            ("slots", "created a slot", false),
+            ("decisions", "no action. I am the leader", true),
+            ("decisions", "DCS is not accessible", false),
+            ("decisions", "no action. I am the leader", false),
+            ("decisions", "PAUSE: no action", false),
+            ("decisions", "no action. I am the leader", false),
+        ] {
+            let mut record = Record::builder();
+            let repeats = logger
+                .repeats_heartbeat(&record.target(target).args(format_args!("{text}")).build());
+            assert_eq!(repeats, is_suppressed, "{text}");
+        }
     }
 }

@@ -7,7 +7,7 @@ use pgherd_types::{Result, bail};
 use serde_json::{Value, json};
 
 /// Keys that depend on the time or the release of the first run, or that later commands change.
-const NOT_COMPARED: [&str; 10] = [
+const NOT_COMPARED: [&str; 11] = [
     "bootstrap.dcs.analyze_after_promotion",
     "bootstrap.dcs.failover_consumer_slots",
     "bootstrap.dcs.invalidate_lagging_slots",
@@ -16,6 +16,7 @@ const NOT_COMPARED: [&str; 10] = [
     "bootstrap.dcs.postgresql.parameters",
     "bootstrap.dcs.synchronous_spare_count",
     "bootstrap.initdb",
+    "log",
     "postgresql.default_parameters",
     SECTION,
 ];

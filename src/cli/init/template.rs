@@ -67,6 +67,9 @@ pub fn database(
 
     let text = format!(
         r#"{common}{bootstrap}{backup}{virtual_ip}
+log:
+  deduplicate_heartbeat_logs: true   # log "no action" once, not every loop_wait
+
 postgresql:
   listen: "*:{port}"
   connect_address: {address}
