@@ -240,8 +240,8 @@ fn first_sentence(comment: &str) -> String {
     escape(&regex(r"\[(`[^`]+`)\]").replace_all(sentence, "$1"))
 }
 
-#[test]
-fn reasons() {
+/// The first sentence of each reason's comment, by reason id.
+fn reason_comments() -> BTreeMap<String, String> {
     let source = module_source("crates/kernel/src/reason");
     let variants = item(&source, "pub enum Reason {", "\n}");
     let renamed = regex(r#"serialize = "(\w+)""#);
@@ -252,7 +252,18 @@ fn reasons() {
             (id.unwrap_or(found[2].to_owned()), first_sentence(&found[1]))
         })
         .collect();
+    let variant_count = regex(r"\n    [A-Z]").find_iter(variants).count();
+    assert_eq!(
+        comments.len(),
+        variant_count,
+        "one id per variant of Reason"
+    );
+    comments
+}
 
+#[test]
+fn reasons() {
+    let comments = reason_comments();
     let undocumented: Vec<_> = comments
         .iter()
         .filter(|(_, text)| text.is_empty())
@@ -260,12 +271,6 @@ fn reasons() {
         .collect();
     assert!(undocumented.is_empty(), "no doc comment: {undocumented:?}");
 
-    let variant_count = regex(r"\n    [A-Z]").find_iter(variants).count();
-    assert_eq!(
-        comments.len(),
-        variant_count,
-        "one id per variant of Reason"
-    );
     let mut rows: Vec<Row> = comments
         .into_iter()
         .map(|(id, text)| vec![format!("`{id}`"), text])
@@ -275,6 +280,30 @@ fn reasons() {
         "docs/reference/reasons.md",
         &[("reasons", table(&["id", "meaning"], rows))],
     );
+}
+
+/// A new reason must be added to the table of the page, or to the list of exceptions.
+#[test]
+fn the_no_primary_page_covers_every_lasting_reason() {
+    const PAGE: &str = "docs/operate/no-primary.md";
+    const EXCEPTIONS: &str = "tests/reasons_without_remedy.txt";
+    let [page, exceptions] = [PAGE, EXCEPTIONS].map(|it| fs::read_to_string(path(it)).unwrap());
+    let first_cells = item(&page, "| [Reason id]", "\n\n")
+        .lines()
+        .skip(2)
+        .filter_map(|row| row.split('|').nth(1));
+    let mut classified: Vec<_> = first_cells
+        .chain(exceptions.lines().filter(|line| !line.starts_with('#')))
+        .flat_map(|text| text.split([' ', ',', '`']))
+        .filter(|id| !id.is_empty())
+        .collect();
+    for id in reason_comments().keys() {
+        let position = classified.iter().position(|it| it == id);
+        classified.swap_remove(position.unwrap_or_else(|| {
+            panic!("if {id} can last without a primary, add it to {PAGE}, and else to {EXCEPTIONS}")
+        }));
+    }
+    assert!(classified.is_empty(), "repeated or unknown: {classified:?}");
 }
 
 #[test]
