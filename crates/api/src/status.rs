@@ -4,7 +4,9 @@
 mod election;
 mod extension;
 
-pub use extension::{EarlyFailover, Reason, Refusal, Slot, StatusExtension, Timing, Upstream};
+pub use extension::{
+    Disk, EarlyFailover, Reason, Refusal, Slot, StatusExtension, Timing, Upstream,
+};
 
 use crate::Field;
 use indexmap::IndexMap;

@@ -3,7 +3,9 @@
 
 use crate::cluster::{ClusterMember, Failover};
 use crate::cluster_operation::UpgradeStatus;
+use crate::status::{Disk, Slot};
 use crate::{Field, Verbatim, schemas};
+use indexmap::IndexMap;
 use pgherd_membership::StoreStatus;
 use pgherd_types::{Error, LocalCommits, Severity};
 use serde::{Deserialize, Serialize};
@@ -122,6 +124,14 @@ pub struct FailoverTime {
     pub text: Error,
 }
 
+/// No member responds as a primary, although the cluster should have one.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct NoPrimary {
+    /// `unknown` if a primary may be running on a member that does not respond, and otherwise `yes`.
+    pub writes_fail: Answer,
+    pub remedy: String,
+}
+
 /// A recommended action that is not urgent.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Advice {
@@ -151,6 +161,10 @@ pub struct Summary {
     pub level: Level,
     /// Is the cluster healthy?
     pub health: Verdict,
+    /// Absent in a standby cluster, and during the write pause of a major upgrade or a restore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub no_primary: Option<NoPrimary>,
     /// Can it fail over right now?
     pub failover: Verdict,
     /// Absent unless the cluster has a leader and can fail over.
@@ -220,6 +234,11 @@ pub struct PresentMember {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub virtual_ips: Vec<std::net::IpAddr>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub disks: Vec<Disk>,
+    #[serde(skip_serializing_if = "IndexMap::is_empty")]
+    #[schema(value_type = std::collections::BTreeMap<String, Slot>)]
+    pub slots: IndexMap<String, Slot>,
 }
 
 /// A member that has recently left the cluster, or is drained and down.

@@ -39,6 +39,7 @@ pub fn without_cluster(
         scope: scope.to_owned(),
         level: Level::Critical,
         health: unknown(&problems[0].text),
+        no_primary: Some(summary::no_primary::unknown()),
         failover,
         failover_time: None,
         data_loss: unknown(cause),

@@ -9,6 +9,7 @@ mod failover;
 mod failover_time;
 mod health;
 mod local_commits;
+pub(crate) mod no_primary;
 mod observed;
 #[cfg(test)]
 mod tests;
@@ -129,6 +130,7 @@ pub fn summary(inputs: &Inputs) -> Summary {
         name: status.name.to_string(),
         scope: status.scope.clone(),
         level: levels.into_iter().fold(store_level, Level::max),
+        no_primary: no_primary::find(&observed, &failover),
         health,
         failover,
         failover_time,
@@ -195,6 +197,14 @@ fn present_member(
         virtual_ips: member
             .extension()
             .map(|it| it.virtual_ips.clone())
+            .unwrap_or_default(),
+        disks: member
+            .extension()
+            .map(|it| it.disks.clone())
+            .unwrap_or_default(),
+        slots: member
+            .extension()
+            .map(|it| it.slots.clone())
             .unwrap_or_default(),
         upstream: match member.is_leader {
             true => Field::Absent,

@@ -40,6 +40,7 @@ document! {
         safe_slots?: Option<Vec<String>>,
         #[schema(value_type = std::collections::BTreeMap<String, Slot>)]
         slots?: IndexMap<String, Slot>,
+        disks?: Vec<Disk>,
         /// The most severe first.
         #[schema(value_type = Vec<schemas::Condition>)]
         conditions?: Option<Vec<Condition>>,
@@ -93,6 +94,18 @@ document! {
         /// Why a failover would have to wait for the lease to expire.
         #[schema(value_type = String)]
         obstacle = "lease_decides"?: Field<String>,
+    }
+
+    /// The space on a volume of PostgreSQL.
+    pub struct Disk {
+        /// `data`, or `wal` for a separate volume.
+        holds: String,
+        #[schema(value_type = u64)]
+        free_bytes: Option<u64>,
+        #[schema(value_type = u64)]
+        total_bytes: Option<u64>,
+        /// Free space is below the warning threshold.
+        low: bool,
     }
 
     /// A replication slot. A missing slot has only `notes`.

@@ -5,7 +5,7 @@ use super::slots;
 use crate::node::{blocked_commits, dcs_unavailable, server, standing};
 use pgherd_api::Field;
 use pgherd_api::status::{
-    EarlyFailover, Identity, ParameterChange, PendingParameters, Reason, Refusal,
+    Disk, EarlyFailover, Identity, ParameterChange, PendingParameters, Reason, Refusal,
     ReplicationConnection, Status, StatusExtension, Timing, Upstream, Xlog,
 };
 use pgherd_types::node_status::NodeStatus;
@@ -199,9 +199,20 @@ fn extension(status: &NodeStatus, now: Instant) -> StatusExtension {
         early_failover: status.early.as_ref().map(early_failover),
         safe_slots: slots::safe(status),
         slots: slots::shown(status),
+        disks: status.disks.iter().filter_map(disk).collect(),
         conditions: Some(status.conditions.clone()),
         timing: Timing::default(),
     }
+}
+
+/// `None` until the first measurement.
+fn disk(disk: &pgherd_types::Disk) -> Option<Disk> {
+    disk.room.map(|space| Disk {
+        holds: disk.holds.as_str().to_owned(),
+        free_bytes: Some(space.free_bytes),
+        total_bytes: Some(space.total_bytes),
+        low: space.is_short,
+    })
 }
 
 fn early_failover(early: &EarlyReport) -> EarlyFailover {

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
+mod no_primary;
 mod upgrade;
 
 /// The primary pg1 and the replicas pg2 and pg3, as seen by pg2. pg3 would win an election.
