@@ -95,6 +95,23 @@ class Page:
         """Oldest first."""
         return self.values(f"#lines li[data-member='{name}'] rect", "e.getAttribute('class')")
 
+    @contextlib.contextmanager
+    def patched_summary(self, statements):
+        """Runs JavaScript `statements` on each `summary` before the page receives it."""
+        self.driver.execute_script(f"""
+            window.realFetch = window.fetch;
+            window.fetch = async (path, options) => {{
+              const response = await window.realFetch(path, options);
+              if (path !== "/summary") return response;
+              const summary = await response.json();
+              {statements};
+              return Response.json(summary);
+            }}""")
+        try:
+            yield
+        finally:
+            self.driver.execute_script("window.fetch = window.realFetch")
+
     def complete_dialog(self, button, credentials, candidate=None):
         """Uses only the keyboard."""
         self.driver.execute_script("performance.clearResourceTimings()")

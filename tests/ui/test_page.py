@@ -26,6 +26,30 @@ def test_topology(cluster, page):
 
 
 @pytest.mark.smoke
+def test_disk_space_slots_and_missing_backups(cluster, page):
+    leader = cluster.wait_healthy()
+    page.wait("the disk space", lambda: all(re.fullmatch(r"[\d.]+ \w+ \(\d+%\)", page.card(it).get("disk free", "")) for it in cluster.nodes))
+    expected = [[leader.name, it.name, "physical", "active"] for it in cluster.others(leader)]
+    page.wait("the leader's slots", lambda: sorted(page.values("#slot-rows tr", "[0, 1, 2, 4].map((n) => e.cells[n].innerText)")[:2]) == expected)
+    assert page.answers()["backups"] == ("not configured", "ok") and page.values("#backups.good", "e.id") == []
+
+
+@pytest.mark.smoke
+def test_connections_and_standby_clusters(page):
+    patch = """
+        summary.members.forEach((member) => { member.connections = {used: 7, max: 100}; });
+        summary.standby_clusters = [
+          {name: "<b>dr</b>", state: "streaming", lag_bytes: 2048, level: "ok", text: "dr is streaming from this cluster"},
+          {name: "far", state: "disconnected", lag_bytes: null, level: "warning", text: "far has not connected for 5 min"}]"""
+    with page.patched_summary(patch):
+        page.wait("the connections", lambda: page.card(page.node).get("connections") == "7 of 100")
+        assert page.values("#standby-clusters :is(h3, dd)", "e.innerText") == ["<b>dr</b>", "streaming", "2.0 kB", "far", "disconnected", "unknown"]
+        assert page.values("#standby-clusters .card.warning p", "e.innerText") == ["far has not connected for 5 min"]
+        page.screenshot("standby-clusters")
+    page.wait("the standby clusters disappear", lambda: not page.values("#standby-clusters li", "e.id"))
+
+
+@pytest.mark.smoke
 def test_explanation_names_the_next_leader(cluster, page):
     page.wait("a row for every member", lambda: len(page.values("#candidates tr", "e.innerText")) == len(cluster.nodes))
     page.element("what-if").send_keys(Keys.SPACE)

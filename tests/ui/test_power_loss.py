@@ -28,7 +28,7 @@ def start_cluster(scratch_dir, pgherd):
 
 
 def wait_all_clear(page, data_loss):
-    expected = {"health": ("yes", "ok"), "failover": ("yes", "ok"), "data_loss": (data_loss, "ok")}
+    expected = {"health": ("yes", "ok"), "failover": ("yes", "ok"), "data_loss": (data_loss, "ok"), "backups": ("not configured", "ok")}
     page.wait("a healthy cluster is shown", lambda: page.answers() == expected)
 
 
@@ -57,6 +57,7 @@ def test_asynchronous_primary_is_shown_as_lost_before_its_lease_expires(start_cl
     assert page.answers()["failover"] == ("yes", "ok")
     assert page.answers()["data_loss"] == ("yes", "warning")
     assert page.incident_types()[0] == "unreachable"
+    assert page.text("#health strong") == "Writes may fail" and "automatic failover" in page.text("#remedy")
     status = cluster.cli("status")
     assert status.returncode == 2 and status.stdout.startswith("CRITICAL") and old.name in status.stdout.splitlines()[0], status
     print(status.stdout)
@@ -71,6 +72,9 @@ def test_asynchronous_primary_is_shown_as_lost_before_its_lease_expires(start_cl
     page.wait("a degraded cluster", lambda: page.answers()["health"] == ("no", "warning"))
     page.wait("the incidents", lambda: {"leader.lost", "member.lost", "leader.elected"} <= set(page.incident_types()))
     wait_failover_summary(page, old)
+    page.wait("the primary's history", lambda: {"unknown", "down"} <= set(page.role_history(old.name)))
+    roles = page.role_history(old.name)
+    assert set(roles[roles.index("unknown") :]) == {"unknown", "down"}
     page.screenshot("after-failover")
 
     old.start()

@@ -22,7 +22,7 @@ from harness.wait import wait_until
 from manual.pages import normalize
 
 README_URL = "http://127.0.0.1:18010"
-SCREEN = {"width": 1100, "height": 830, "deviceScaleFactor": 1, "mobile": False}
+SCREEN = {"width": 1100, "height": 985, "deviceScaleFactor": 1, "mobile": False}
 
 
 @contextlib.contextmanager

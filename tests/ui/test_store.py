@@ -25,7 +25,7 @@ def test_the_store_is_shown_from_its_creation_to_the_loss_of_its_quorum(store_cl
     page.screenshot("store-waiting")
 
     witness.start()
-    healthy = {"health": ("yes", "ok"), "failover": ("yes", "ok"), "data_loss": ("yes", "ok"), "store": ("yes", "ok")}
+    healthy = {"health": ("yes", "ok"), "failover": ("yes", "ok"), "data_loss": ("yes", "ok"), "backups": ("not configured", "ok"), "store": ("yes", "ok")}
     page.wait("a healthy store", lambda: page.answers() == healthy, 120)
     assert page.values("#store li", "e.dataset.member") == [node.name for node in store_cluster.machines]
     page.screenshot("store-healthy")

@@ -1,18 +1,25 @@
 // The answers at the top of the page, and the state of the buttons.
-const QUESTIONS = ["health", "failover", "data_loss"];
 // Asynchronous replication and a single voter are no faults, but must not be shown in green.
 const RISKY = {data_loss: "yes", store: "no", backups: "no"};
+const NO_BACKUPS = {level: "ok", answer: "not configured", text: "no member has a backup section, so pgherd takes no backups"};
+const UNKNOWN = {answer: "unknown", text: ""};
 const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
-function renderAnswer(id, {level, answer, text}) {
+function renderAnswer(id, {level, answer, text}, shown = capitalized(answer)) {
   const [word, detail] = [$(id).querySelector("strong"), $(id).querySelector("p")];
-  const isNeutral = !level || (level === "ok" && answer === RISKY[id]);
+  const isNeutral = !level || (level === "ok" && [RISKY[id], NO_BACKUPS.answer].includes(answer));
   $(id).className = "card " + (isNeutral ? "neutral" : levelClass(level));
   $(id).dataset.level = level || "unknown";
   $(id).dataset.answer = answer;
-  const shown = id === "health" && answer === "no" && level === "warning" ? "Degraded" : capitalized(answer);
   if (word.textContent !== shown) word.textContent = shown;
   if (detail.textContent !== text) detail.textContent = text;
+}
+function renderHealth(health, noPrimary) {
+  const writes = noPrimary && (noPrimary.writes_fail === "yes" ? "No: writes fail" : "Writes may fail");
+  const isDegraded = health.answer === "no" && health.level === "warning";
+  renderAnswer("health", health, writes || (isDegraded ? "Degraded" : undefined));
+  show("remedy", !!noPrimary);
+  setText("remedy", noPrimary ? `What to do: ${noPrimary.remedy}.` : "");
 }
 function storeMember({name, state, healthy, role}, store) {
   const notes = [role === "witness" && "witness", state !== "voter" && state, name === store.leader && "etcd leader",
@@ -40,11 +47,10 @@ function renderSites(sites) {
   renderAnswer("sites", sites);
   replaceIfChanged($("site-losses"), sites.sites.map(siteLoss));
 }
-// The card exists only with a backup section.
-function renderBackups(backups) {
-  if (!backups) return $("backups")?.remove();
-  if (!$("backups")) $("answers").append($("backups-card").content.cloneNode(true));
-  renderAnswer("backups", {...backups, text: withLocalTimes(backups.text)});
+// Only a member that is present reports whether it has a backup section.
+function renderBackups({backups, members}) {
+  const verdict = backups || (members.some((member) => member.reachable !== false) ? NO_BACKUPS : UNKNOWN);
+  renderAnswer("backups", {...verdict, text: withLocalTimes(verdict.text)});
 }
 function upgradeMember({name, stage, errors}, kept) {
   const text = `${name}${name === kept ? " (kept on the old version)" : ""}: ${stage || "no report"}`;
@@ -75,11 +81,12 @@ function renderOverview() {
   document.body.classList.remove("outdated");
   show("lost", false);
   const time = summary.failover_time ? ` in ${summary.failover_time.text}` : "";
-  const answers = {...summary, failover: {...summary.failover, text: summary.failover.text + time}};
-  QUESTIONS.forEach((id) => renderAnswer(id, answers[id]));
+  renderHealth(summary.health, summary.no_primary);
+  renderAnswer("failover", {...summary.failover, text: summary.failover.text + time});
+  renderAnswer("data_loss", summary.data_loss);
   renderStore(summary.store);
   renderSites(summary.sites);
-  renderBackups(summary.backups);
+  renderBackups(summary);
   // The first problem is the text of the first answer, and maintenance mode has a banner.
   const others = summary.problems.slice(1).filter((problem) => problem.id !== "paused");
   const since = (problem) => problem.since ? ` (since ${new Date(problem.since).toLocaleString()})` : "";
@@ -102,10 +109,10 @@ function renderLost(cause, lastUpdate) {
     + (links.length ? " Open another member:" : ""));
   replaceIfChanged($("lost-links"), links);
   show("lost", true);
-  QUESTIONS.forEach((id) => renderAnswer(id, {answer: "unknown", text: ""}));
-  if (summary?.backups) renderBackups({answer: "unknown", text: ""});
-  if (summary?.sites) renderSites({answer: "unknown", text: "", sites: []});
-  if (summary?.store) renderStore({answer: "unknown", text: "", members: []});
+  renderHealth(UNKNOWN);
+  for (const id of ["failover", "data_loss", "backups"]) renderAnswer(id, UNKNOWN);
+  if (summary?.sites) renderSites({...UNKNOWN, sites: []});
+  if (summary?.store) renderStore({...UNKNOWN, members: []});
   $("problems").replaceChildren();
   renderButtons(false);
 }

@@ -39,6 +39,10 @@ function memberCard(member) {
   if (isReachable) line("upstream", member.upstream && member.upstream + (hasLostUpstream ? " (unreachable)" : ""), hasLostUpstream ? "bad" : "");
   if (!isLeader(member) && isReachable) line("lag", hasLostUpstream ? "unknown" : lagText(member));
   line("timeline", member.timeline);
+  if (member.connections) line("connections", `${member.connections.used} of ${member.connections.max}`);
+  for (const {holds, free_bytes: free, total_bytes: total, low} of member.disks || []) {
+    line(holds === "wal" ? "WAL disk free" : "disk free", `${bytes(free)} (${Math.floor(100 * free / Math.max(total, 1))}%)`, low ? "warn" : "");
+  }
   line("address", member.host && member.host + ":" + member.port);
   line("virtual IP", member.virtual_ips?.join(", "));
   line("PostgreSQL", member.server_version && `${Math.floor(member.server_version / 10000)}.${member.server_version % 10000}`);
@@ -67,6 +71,15 @@ function memberItem(member, unplaced = new Set()) {
   }
   return item;
 }
+function standbyClusterItem({name, state, lag_bytes: lag, level, text}) {
+  const item = element("li"), card = element("div", null, "card " + level), head = element("div", null, "row"), list = element("dl");
+  item.dataset.cluster = name;
+  head.append(element("h3", name), element("span", "standby cluster", "badge"));
+  list.append(element("dt", "state"), element("dd", state, levelClass(level)), element("dt", "lag"), element("dd", bytes(lag ?? "unknown")));
+  card.append(head, list, element("p", text, "small"));
+  item.append(card);
+  return item;
+}
 function renderTopology() {
   const standbys = summary.members.filter((member) => !isLeader(member) && !member.departed_at);
   standbys.sort((one, other) => (one.site || "").localeCompare(other.site || ""));
@@ -78,4 +91,5 @@ function renderTopology() {
   replaceIfChanged($("leader"), summary.members.filter(isLeader).map((member) => memberItem(member)));
   replaceIfChanged($("standbys"), items);
   replaceIfChanged($("departed"), summary.members.filter((member) => member.departed_at).map((member) => memberItem(member)));
+  replaceIfChanged($("standby-clusters"), (summary.standby_clusters || []).map(standbyClusterItem));
 }

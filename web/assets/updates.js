@@ -25,6 +25,7 @@ const refreshSummary = serialized(async () => {
   [summary, lastUpdate] = [reply, new Date()];
   renderOverview();
   renderTopology();
+  renderSlots();
   refreshBackups();
   remember(summary.members);
   addSummaryIncidents();

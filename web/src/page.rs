@@ -18,6 +18,7 @@ const SCRIPT: &str = concat!(
     include_str!("../assets/common.js"),
     include_str!("../assets/overview.js"),
     include_str!("../assets/topology.js"),
+    include_str!("../assets/slots.js"),
     include_str!("../assets/incidents.js"),
     include_str!("../assets/history.js"),
     include_str!("../assets/events.js"),
