@@ -68,7 +68,7 @@ pub(crate) fn start_or_take_over(
 }
 
 /// A server keeps starting after its operation was cancelled, and after its agent has exited. Only
-/// the first of these can be told from a start with `pg_ctl`.
+/// the first case can be distinguished from a start with `pg_ctl`.
 fn log_takeover(server: &Postgres, pid: i32) {
     match *server.findings.spawned_pid.lock() == Some(pid) {
         true => log::info!("PostgreSQL is already running (pid {pid}); not starting it again"),
