@@ -20,15 +20,7 @@ pub fn verdict(observed: &Observed, local_commits: &[LocalCommits]) -> Verdict {
             Answer::Yes,
             "the revert discards all commits since the upgrade",
         ),
-        // The standbys may still be stopping or starting.
-        UpgradePhase::Stopping | UpgradePhase::Switching => planned(
-            Answer::Unknown,
-            "the major upgrade is restarting the members",
-        ),
-        _ => planned(
-            Answer::No,
-            "the primary has shut down cleanly for the major upgrade",
-        ),
+        _ => planned(Answer::Unknown, "the major upgrade has stopped the members"),
     }
 }
 
@@ -62,6 +54,15 @@ fn of_replication(observed: &Observed, local_commits: &[LocalCommits]) -> Verdic
         _ if is_complete && observed.is_outdated => {
             let (me, store) = (&observed.status.name, &observed.status.store);
             let text = format!("{me} cannot reach {store}; check another member");
+            Verdict::new(Level::Warning, Answer::Unknown, text)
+        }
+        _ if is_complete
+            && observed
+                .members
+                .iter()
+                .any(|member| member.key.doc.dcs_rollback.is_some()) =>
+        {
+            let text = format!("{} has gone back in time", observed.status.store);
             Verdict::new(Level::Warning, Answer::Unknown, text)
         }
         Some(_) if is_complete => safe(&format!("commits are replicated synchronously ({listed})")),
