@@ -129,10 +129,18 @@ pub fn is_unverified(view: &View) -> bool {
             .serving()
             .filter(|server| server.in_recovery && !server.streaming)?;
         let (cluster, ours) = (view.cluster.get()?, standby.timeline?);
-        let leader = cluster.running_primary()?;
-        let mut rows = cluster.history_of(leader).into_iter().flatten();
-        let is_verified = ours == leader.doc.timeline?
-            || (standby.position().is_some() && rows.any(|row| row.timeline == ours));
+        let leader = cluster.running_primary();
+        let published = cluster
+            .status
+            .published_by
+            .as_ref()
+            .map(|(_, timeline)| *timeline);
+        let theirs = leader.map_or(published.max(Some(ours)), |leader| leader.doc.timeline)?;
+        let rows = leader.map_or(cluster.history.as_deref(), |leader| {
+            cluster.history_of(leader)
+        });
+        let is_continued = rows.into_iter().flatten().any(|row| row.timeline == ours);
+        let is_verified = ours == theirs || (standby.position().is_some() && is_continued);
         Some(!is_verified)
     };
     unverified() == Some(true)
