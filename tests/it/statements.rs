@@ -34,10 +34,10 @@ fn one_of_two_quorum_standbys_is_not_said_to_have_every_commit() {
     });
     await_status(&cluster, survivor, (0, "OK"), "Data loss possible: no");
 
-    // Without its agent, the primary cannot take the other standby out of the quorum.
+    // A running primary would take the failed standby out of the quorum.
     cluster.nodes[primary].freeze_node();
-    cluster.nodes[other].kill_node();
-    cluster.nodes[primary].kill_node();
+    cluster.nodes[other].kill_processes();
+    cluster.nodes[primary].kill_processes();
     let verdicts = eventually(PATIENCE, "both members are unreachable", || {
         let summary = summary(&cluster.nodes[survivor])?;
         let members = summary["members"].as_array()?.iter();
