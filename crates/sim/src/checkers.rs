@@ -17,7 +17,7 @@
 //! - Disabling the synchronous mode or corrupting the `sync` key: S3 and S5, until a primary
 //!   rewrites the key.
 //! - Restoring etcd from a backup: all of the above, for one to three times `ttl`.
-//! - Rolling the DCS back while leases survive: only S5, until a leader rewrites the `sync` key.
+//! - Rolling the DCS back while leases survive: only S5 and A1, until a leader rewrites the `sync` key.
 //!
 //! # Exemptions where no agent has enough information
 //!
@@ -107,7 +107,7 @@ pub struct Checks {
     pub consumer: slots::Consumer,
     /// When the leader first published each logical slot.
     pub slots_published: BTreeMap<&'static str, u64>,
-    /// State for A1 to A3.
+    /// State for A1 to A4.
     pub statements: statements::Statements,
     /// State for S3 and S5.
     pub guarantee: sync::QuorumGuarantee,

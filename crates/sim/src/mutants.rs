@@ -48,6 +48,7 @@
 //! AnyVoterCountsAsComplete  A1           one quorum standby is said to have every commit
 //! WaitingCommitsUnreported  A2           the status omits commits that wait for a standby
 //! AbandonedDataServed       A3           a diverged standby passes its health check
+//! LeaderKeyUnseen           A4           an unreachable primary is said to accept no writes
 //! ```
 
 use crate::faults::Fault;
@@ -95,10 +96,12 @@ pub enum InjectedBug {
     WaitingCommitsUnreported,
     /// The published status omits a standby's divergence.
     AbandonedDataServed,
+    /// The assessment ignores the leader key of another member.
+    LeaderKeyUnseen,
 }
 
 /// Every injected bug, by its command-line name.
-pub const ALL: [(&str, InjectedBug); 45] = [
+pub const ALL: [(&str, InjectedBug); 46] = [
     ("NoMargin", InjectedBug::Kernel(Mutant::NoMargin)),
     (
         "PromoteWithoutLock",
@@ -201,6 +204,7 @@ pub const ALL: [(&str, InjectedBug); 45] = [
         InjectedBug::WaitingCommitsUnreported,
     ),
     ("AbandonedDataServed", InjectedBug::AbandonedDataServed),
+    ("LeaderKeyUnseen", InjectedBug::LeaderKeyUnseen),
 ];
 
 const fn early(fault: EarlyFault) -> InjectedBug {
@@ -297,7 +301,8 @@ impl InjectedBug {
             | Self::CountsReplayed
             | Self::AnyVoterCountsAsComplete
             | Self::WaitingCommitsUnreported
-            | Self::AbandonedDataServed => &[
+            | Self::AbandonedDataServed
+            | Self::LeaderKeyUnseen => &[
                 Fault::NodeDeath,
                 Fault::Isolation,
                 Fault::PeerCut,
@@ -327,6 +332,7 @@ impl InjectedBug {
             | Self::AnyVoterCountsAsComplete
             | Self::WaitingCommitsUnreported
             | Self::AbandonedDataServed
+            | Self::LeaderKeyUnseen
             | Self::ConsumersDoNotWait => None,
         };
         Setup {
@@ -363,10 +369,14 @@ impl InjectedBug {
             Self::TakeoverRecordIgnored => {
                 Setup::flapping(seed, SyncMode::Quorum, self.faults()).on(Store::Kubernetes)
             }
-            Self::CountsReplayed | Self::AnyVoterCountsAsComplete => {
-                setup.synchronous(&[SyncMode::Quorum])
+            Self::CountsReplayed => setup.synchronous(&[SyncMode::Quorum]),
+            Self::AnyVoterCountsAsComplete => Setup::with_lost_quorum(seed),
+            Self::WaitingCommitsUnreported => {
+                // The lag would reveal the wait.
+                let mut setup = Setup::with_slow_links(seed);
+                setup.settings.maximum_lag_on_failover = u64::MAX / 2;
+                setup
             }
-            Self::WaitingCommitsUnreported => Setup::with_slow_links(seed),
             Self::Kernel(Mutant::Early(EarlyFault::RevisionNotCompared)) => {
                 Setup::flapping(seed, SyncMode::On, self.faults())
             }
@@ -396,7 +406,7 @@ impl InjectedBug {
                 setup.settings.check_timeline = true;
                 setup
             }
-            Self::Kernel(_) | Self::AbandonedDataServed => setup,
+            Self::Kernel(_) | Self::AbandonedDataServed | Self::LeaderKeyUnseen => setup,
         }
     }
 }

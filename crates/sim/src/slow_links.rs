@@ -125,6 +125,19 @@ impl Setup {
         ];
         setup
     }
+
+    /// Like `with_standby_ahead` in mode `quorum`, but the standby that is ahead fails too.
+    pub fn with_lost_quorum(seed: u64) -> Self {
+        let mut setup = Self::with_standby_ahead(seed);
+        setup.settings.sync.mode = SyncMode::Quorum;
+        setup.faults[0].target = FaultTarget::Node(1);
+        setup.faults[1].lasts = Some(60_000);
+        setup.faults.push(PlannedFault {
+            target: FaultTarget::Node(2),
+            ..setup.faults[1]
+        });
+        setup
+    }
 }
 
 impl Data {

@@ -34,6 +34,9 @@ impl World {
                     Claim::Healthy => Some(&summary.as_ref()?.health)
                         .filter(|verdict| verdict.answer == Answer::Yes)
                         .map(|verdict| verdict.text.to_string()),
+                    Claim::WritesFail => (summary.as_ref()?.no_primary.as_ref())
+                        .filter(|found| found.writes_fail == Answer::Yes)
+                        .map(|found| found.remedy.clone()),
                     Claim::Replica(member) => (*member == n
                         && node::serves_reads(status, self.local(n)))
                     .then(|| "/replica passes".to_owned()),
@@ -69,7 +72,16 @@ impl World {
                 }
             }
             Some(InjectedBug::WaitingCommitsUnreported) => status.commits_wait_since = None,
-            Some(InjectedBug::AbandonedDataServed) => status.has_abandoned_data = false,
+            Some(InjectedBug::AbandonedDataServed) => {
+                (status.has_abandoned_data, status.is_unverified) = (false, false)
+            }
+            Some(InjectedBug::LeaderKeyUnseen) => {
+                if let Some((cluster, _)) = &mut status.cluster {
+                    Arc::make_mut(cluster)
+                        .leader
+                        .take_if(|key| key.name != node.me.name);
+                }
+            }
             _ => {}
         }
         Some(status)

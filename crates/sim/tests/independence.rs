@@ -31,7 +31,7 @@ const READERS: &[&str] = &[
     "note_reason",
     // The slot invariant is defined by the agent's warning.
     "note_slot_safety",
-    // L10 and A1 to A3 are defined by the agent's statements.
+    // L10 and A1 to A4 are defined by the agent's statements.
     "node_status",
     "summary_from",
     // L14 is defined by the agent's health check.

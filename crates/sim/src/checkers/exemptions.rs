@@ -34,7 +34,7 @@ pub enum Exemption {
     ForeignReceiver,
     /// S3, S9: nothing shows that a restored disk has lost WAL.
     UndetectableDiskRestore,
-    /// S5: the `sync` key has been rolled back.
+    /// S5, A1: the `sync` key has been rolled back.
     RestoredSyncKey,
     /// S5: a node with a restored disk has not caught up yet.
     RestoredVoter,

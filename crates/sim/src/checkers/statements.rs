@@ -1,4 +1,4 @@
-//! A1 to A3: no member makes a claim that has been false for longer than news takes to arrive. The
+//! A1 to A4: no member makes a claim that has been false for longer than news takes to arrive. The
 //! truth comes from the ledger and the data directories alone.
 
 use crate::checkers::exemptions::Exemption;
@@ -11,8 +11,9 @@ use std::collections::BTreeMap;
 const NEWS_MARGIN_MS: u64 = 5000;
 /// While a claim is false, the members are queried at this interval.
 const QUERY_INTERVAL_MS: u64 = 2000;
-/// After an outage, the first commit may complete this long after the cluster is called healthy.
-const FIRST_COMMIT_MS: u64 = 4000;
+/// A claim about commits can precede them: the first may complete this long after an outage has ended,
+/// and the last this long after one has begun.
+const COMMIT_DELAY_MS: u64 = 4000;
 
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Claim {
@@ -22,6 +23,8 @@ pub enum Claim {
     Healthy,
     /// A3: this node passes `/replica`.
     Replica(usize),
+    /// A4: "Writes fail".
+    WritesFail,
 }
 
 #[derive(Debug, Default)]
@@ -30,15 +33,15 @@ pub struct Statements {
     /// The number of acknowledged commits at the last tick.
     commits: u64,
     queried_at: u64,
-    /// Since when each node has been stating "Healthy" without a commit, and when it last did.
-    healthy: BTreeMap<usize, (u64, u64)>,
+    /// Since when each node has been making a false claim about commits, and when it last did.
+    about_commits: BTreeMap<(usize, Claim), (u64, u64)>,
 }
 
 impl World {
     /// The claims to check now. Called after the clients have written.
     pub fn false_claims(&mut self) -> Vec<Claim> {
         let replicas = (0..self.nodes.len()).map(Claim::Replica);
-        for claim in [Claim::NoDataLoss, Claim::Healthy]
+        for claim in [Claim::NoDataLoss, Claim::Healthy, Claim::WritesFail]
             .into_iter()
             .chain(replicas)
         {
@@ -56,24 +59,27 @@ impl World {
             return Vec::new();
         }
         let previous = std::mem::replace(&mut statements.queried_at, now);
-        statements.healthy.retain(|_, (_, last)| *last == previous);
+        statements
+            .about_commits
+            .retain(|_, (_, last)| *last == previous);
         let overdue = (statements.false_since.iter()).filter(|(_, since)| now > *since + news_ms);
         overdue.map(|(claim, _)| *claim).collect()
     }
 
     /// Node `n` has made a claim from `false_claims`.
     pub fn check_statement(&mut self, n: usize, claim: Claim, text: &str) {
-        if claim == Claim::Healthy {
-            let healthy = &mut self.checks.statements.healthy;
-            let (since, last) = healthy.entry(n).or_insert((self.now, self.now));
+        if matches!(claim, Claim::Healthy | Claim::WritesFail) {
+            let stated = &mut self.checks.statements.about_commits;
+            let (since, last) = stated.entry((n, claim)).or_insert((self.now, self.now));
             *last = self.now;
-            if self.now < *since + FIRST_COMMIT_MS {
+            if self.now < *since + COMMIT_DELAY_MS {
                 return;
             }
         }
         let violation = match claim {
             Claim::NoDataLoss => "A1: no running standby has had every commit",
             Claim::Healthy => "A2: no commit has completed",
+            Claim::WritesFail => "A4: commits have completed",
             Claim::Replica(_) => "A3: the node has had data from an abandoned timeline",
         };
         match self.statement_exemption(n, claim) {
@@ -104,6 +110,7 @@ impl World {
             Claim::Healthy => {
                 self.ledger.commits > self.checks.statements.commits || self.config.standby_cluster
             }
+            Claim::WritesFail => self.ledger.commits == self.checks.statements.commits,
             Claim::Replica(n) => {
                 let both = data(n).zip(self.serving().and_then(data));
                 both.is_none_or(|(standby, primary)| standby.on_history_of(primary))
@@ -115,6 +122,9 @@ impl World {
         let is_uninformed = self.evidence(n).dcs_is_lost || !self.net.both(End::Node(n), End::Etcd);
         match claim {
             Claim::Replica(_) if is_uninformed => Some(Exemption::IsolatedReplica),
+            Claim::NoDataLoss if self.checks.guarantee.key_is_restored => {
+                Some(Exemption::RestoredSyncKey)
+            }
             _ => None,
         }
     }
