@@ -72,6 +72,9 @@ pub(crate) fn machines(store: StoreStatus) -> Machines {
         .members
         .into_iter()
         .partition(|it| it.state == MemberState::Voter);
+    let (absent, joining): (Vec<_>, Vec<_>) = joining
+        .into_iter()
+        .partition(|it| it.state == MemberState::Absent && it.role.is_none());
     Machines {
         voters: voters
             .into_iter()
@@ -79,6 +82,7 @@ pub(crate) fn machines(store: StoreStatus) -> Machines {
             .collect(),
         joining: joining.into_iter().map(|it| MemberName(it.name)).collect(),
         older_agents: store.older_agents.into_iter().map(MemberName).collect(),
-        unreachable: Vec::new(),
+        absent: absent.into_iter().map(|it| MemberName(it.name)).collect(),
+        ..Machines::default()
     }
 }

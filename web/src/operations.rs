@@ -14,6 +14,7 @@ use crate::connection::{Client, SharedTls};
 use crate::headers::SharedHeaders;
 use crate::requests::{SharedRequests, ask, ask_with_progress};
 use crate::response::Response;
+use crate::summary::departures;
 use crate::{PublishedStatus, backup, endpoints, origin, plain_http, store};
 use actix_web::http::{Method, StatusCode, header};
 use actix_web::{HttpRequest, web};
@@ -28,7 +29,8 @@ use pgherd_messages::coordinator::{FailsafeResponse, RequestFailsafe, RequestNod
 use pgherd_messages::events::{EventFeed, EventInput};
 use pgherd_messages::node::ReloadRequested;
 use pgherd_types::{
-    Ending, MemberName, NodeRequest, NodeRequestResult, NodeStatus, OperationKind, OperationRequest,
+    Ending, Machines, MemberName, NodeRequest, NodeRequestResult, NodeStatus, OperationKind,
+    OperationRequest,
 };
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -317,7 +319,12 @@ async fn execute(
                 false => body.or_empty()?,
             };
             let machines = store::status(requests).map(crate::member_change::machines);
-            operate((endpoint.request)(&fields, machines.unwrap_or_default())?).await
+            let departed = departures::recent(&state.feed, now.wall).into_keys();
+            let machines = Machines {
+                departed: departed.map(MemberName).collect(),
+                ..machines.unwrap_or_default()
+            };
+            operate((endpoint.request)(&fields, machines)?).await
         }
         Operation::AbortRollingRestart => {
             operate(OperationRequest::End(OperationKind::Restart, Ending::Abort)).await

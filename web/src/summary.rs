@@ -2,7 +2,7 @@
 //!
 //! This file collects the observations, which `pgherd_assessment` turns into the document.
 
-mod departures;
+pub(crate) mod departures;
 mod upgrade_phase;
 
 use crate::operations::State;

@@ -22,8 +22,16 @@ pub(super) async fn perform(
         let Now {
             cluster, settings, ..
         } = access.cluster().await?;
-        if let OperationRequest::Member { machines, .. } = &mut request {
-            machines.unreachable = unreachable_members(access, &cluster).await;
+        match &mut request {
+            OperationRequest::Member { machines, .. } => {
+                machines.unreachable = unreachable_members(access, &cluster, |_| true).await;
+            }
+            // A rotation needs only the agents.
+            OperationRequest::Rotate { machines, .. } => {
+                let is_down = |it: &Silence| matches!(it, Silence::Unreachable(_));
+                machines.unreachable = unreachable_members(access, &cluster, is_down).await;
+            }
+            _ => {}
         }
         let planned =
             pgherd_kernel::plan_operation(&cluster, &settings, &request, pgherd_clock::wall());
@@ -55,11 +63,17 @@ pub(super) async fn perform(
 }
 
 /// The key of a crashed member remains for `ttl`.
-async fn unreachable_members(access: &Access, cluster: &Cluster) -> Vec<MemberName> {
+async fn unreachable_members(
+    access: &Access,
+    cluster: &Cluster,
+    is_down: fn(&Silence) -> bool,
+) -> Vec<MemberName> {
     let members = Vec::from_iter(cluster.members.values());
-    let reports = probe(access, &members, "member change").await.into_iter();
+    let reports = probe(access, &members, "cluster operation")
+        .await
+        .into_iter();
     reports
-        .filter(|it| matches!(it.response, PeerResponse::Silent(_)))
+        .filter(|it| matches!(&it.response, PeerResponse::Silent(cause) if is_down(cause)))
         .map(|it| it.name)
         .collect()
 }

@@ -3,7 +3,7 @@
 use crate::compatibility::{check_binary, check_change};
 use crate::facts::{EtcdMember, Facts, MemberId, Probe, majority};
 use alloc::string::ToString;
-use pgherd_types::{Error, Result, bail, err};
+use pgherd_types::{Error, Result, bail, err, suggestion};
 
 /// `pgherd store restart`, for the local member. A single voter may be restarted: etcd extends all
 /// leases when it starts.
@@ -29,10 +29,9 @@ pub fn check_removal(facts: &Facts, target: &str) -> Result<MemberId> {
     let view = quorum(facts)?;
     let is_target = |it: &&EtcdMember| it.name == target || it.id.to_string() == target;
     let member = view.members.iter().find(is_target).ok_or_else(|| {
-        err!(
-            "{target} is not a member of the store",
-            hint = "see pgherd store status"
-        )
+        err!("{target} is not a member of the store")
+            .with_hints(suggestion(target, view.members.iter().map(|it| &it.name)))
+            .or_hint("see pgherd store status")
     })?;
     let lists = facts.peers.iter().map(|(name, peer)| (name, &peer.listed));
     let mut lists = [(&facts.me, &facts.listed)].into_iter().chain(lists);

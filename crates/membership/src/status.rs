@@ -293,6 +293,8 @@ fn member_problem(member: &MemberStatus, facts: &Facts) -> Option<StoreProblem> 
     if facts.records.state(name) == RecordedState::Drained && member.role.is_none() {
         return None;
     }
+    let record = facts.records.by_name.get(&name.as_str().into());
+    let is_invited = record.is_some_and(|it| it.voter == Some(true));
     let (id, text) = if !facts.listed.contains(name) {
         // This node's own list may be the outdated one.
         let mut others = facts.contacts().filter(|(other, _)| *other != name);
@@ -305,6 +307,13 @@ fn member_problem(member: &MemberStatus, facts: &Facts) -> Option<StoreProblem> 
             hint = "{hint}"
         );
         ("store_member_unlisted", text)
+    } else if is_invited && member.state == MemberState::Absent && member.role.is_none() {
+        let text = err!(
+            "{name} has a join token, but has not joined the store",
+            hint = "run pgherd init --join there and start pgherd, or withdraw the token with \
+                    pgherd member remove {name}"
+        );
+        ("store_member_absent", text)
     } else if member.state != MemberState::Voter {
         let hint = match member.role {
             Some(_) => format!("see the log of {name}"),

@@ -329,8 +329,12 @@ pub enum OperationRequest {
 pub struct Machines {
     /// The voters of the managed store, each with whether it is healthy.
     pub voters: BTreeMap<MemberName, bool>,
-    /// The machines that are to become voters.
+    /// The running machines that are to become voters.
     pub joining: Vec<MemberName>,
+    /// The machines that are to become voters, but are unknown to etcd and do not respond.
+    pub absent: Vec<MemberName>,
+    /// The members whose keys have expired recently.
+    pub departed: Vec<MemberName>,
     /// The agents of the managed store that do not support member records.
     pub older_agents: Vec<MemberName>,
     /// The members that have a key, but do not respond.

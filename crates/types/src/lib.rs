@@ -49,6 +49,7 @@ pub mod site;
 pub mod slot;
 pub mod standby_cluster;
 pub mod store;
+mod suggestion;
 pub mod sync;
 pub mod sync_names;
 pub mod tags;
@@ -120,6 +121,7 @@ pub use slot::{
 };
 pub use standby_cluster::{StandbyCluster, are_same_hosts};
 pub use store::StoreDescription;
+pub use suggestion::suggestion;
 pub use sync::{
     StandbyNames, SyncApply, SyncKey, SyncKind, SyncMode, SyncName, SyncNames, SyncSeen,
     SyncSettings,

@@ -39,6 +39,13 @@ pub enum RecordedState {
     Removed,
 }
 
+impl MemberRecord {
+    /// The record also withdraws the vote, because configuration files may list the member.
+    pub fn mark_removed(&mut self) {
+        (self.state, self.voter) = (RecordedState::Removed, Some(false));
+    }
+}
+
 impl MemberRecords {
     pub const KEY: &str = "member_records";
 

@@ -1,6 +1,6 @@
 //! The cluster operation that replaces the secrets. The key contains none of them.
 
-use crate::{Cluster, Error, OperationKind, OperationState, Planned};
+use crate::{Cluster, Error, MemberName, OperationKind, OperationState, Planned};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -15,6 +15,10 @@ pub struct Rotation {
     pub error: Option<Error>,
     /// What remains for the operator.
     pub notes: Vec<Error>,
+    /// The machines whose join tokens for a vote were unused when the rotation began. They are
+    /// removed, and receive no secrets.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub withdrawn: Vec<MemberName>,
 }
 
 /// Every machine completes a phase before the next one begins. Machines in adjacent phases can

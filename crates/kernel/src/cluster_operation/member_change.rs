@@ -68,6 +68,9 @@ pub(super) fn advance(
         let wall = view.postgres.get().map(|postgres| postgres.wall);
         record.drained_at = wall.filter(|_| record.state == RecordedState::Drained);
     }
+    if *record == MemberRecord::default() {
+        records.by_name.remove(name);
+    }
     match records == cluster.records {
         true if is_settled => end(None),
         true => None,
@@ -93,7 +96,7 @@ fn update(record: &mut MemberRecord, action: &MemberAction, is_settled: bool) {
         (_, state) => state,
     };
     if record.state == Removed {
-        record.voter = Some(false);
+        record.mark_removed();
     }
     if let MemberAction::Add { address, voter } = action {
         record.address = Some(address.clone());

@@ -2,6 +2,7 @@
 
 use pgherd_types::{
     Cluster, Lag, Machines, Member, MemberAction, MemberChange, MemberName, Result, Settings, bail,
+    err, suggestion,
 };
 
 /// Keeps the key far below the size limit of every DCS.
@@ -40,16 +41,15 @@ pub(super) fn check(
             hint = "reuse the name of a removed member"
         );
     }
+    if !matches!(change.action, MemberAction::Add { .. }) {
+        require_known(cluster, machines, name)?;
+    }
     match change.action {
         MemberAction::Add { voter: true, .. } => return check_new_voter(name, machines),
         MemberAction::Add { .. } => return Ok(()),
         MemberAction::Drain if records.is_removed(name.as_str()) => bail!(
             "{name} has been removed",
             hint = "readmit it with pgherd member undrain"
-        ),
-        _ if !is_known(cluster, machines, name) && !allow_degraded => bail!(
-            "the cluster has no member {name}",
-            hint = "see pgherd list; for a member that has been down for a long time, add --allow-degraded"
         ),
         MemberAction::Undrain => return Ok(()),
         MemberAction::Drain | MemberAction::Remove => {}
@@ -69,12 +69,26 @@ pub(super) fn check(
     }
 }
 
-fn is_known(cluster: &Cluster, machines: &Machines, name: &MemberName) -> bool {
-    cluster.members.contains_key(name)
-        || cluster.records.by_name.contains_key(name)
-        || cluster.status.retain_slots.contains(&name.slot_name())
-        || machines.voters.contains_key(name)
-        || machines.joining.contains(name)
+/// A mistyped name must not leave a record behind.
+fn require_known(cluster: &Cluster, machines: &Machines, name: &MemberName) -> Result<()> {
+    let known = || {
+        (cluster.members.keys())
+            .chain(cluster.records.by_name.keys())
+            .chain(machines.voters.keys())
+            .chain(&machines.joining)
+            .chain(&machines.absent)
+            .chain(&machines.departed)
+    };
+    // Several names have the same slot name, so a slot identifies only an otherwise unknown member.
+    let slot = name.slot_name();
+    let has_slot =
+        cluster.status.retain_slots.contains(&slot) && known().all(|it| it.slot_name() != slot);
+    if has_slot || known().any(|it| it == name) {
+        return Ok(());
+    }
+    Err(err!("the cluster has no member {name}")
+        .with_hints(suggestion(name.as_str(), known().map(MemberName::as_str)))
+        .or_hint("see pgherd status"))
 }
 
 fn check_new_voter(name: &MemberName, machines: &Machines) -> Result<()> {
@@ -88,6 +102,7 @@ fn check_new_voter(name: &MemberName, machines: &Machines) -> Result<()> {
         .voters
         .keys()
         .chain(&machines.joining)
+        .chain(&machines.absent)
         .filter(|it| *it != name)
         .count()
         >= VOTERS_MAX

@@ -56,7 +56,7 @@ fn the_quorum_and_the_last_standby_are_given_up_only_on_request() {
         (healthy(), Remove, "b", "abcw", [true, true]),
         (healthy(), Remove, "w", "abW", [true, true]),
         (healthy(), Remove, "b", "abW", [false, false]),
-        (healthy(), Remove, "typo", "", [false, true]),
+        (healthy(), Remove, "typo", "", [false, false]),
         (one_standby(), Drain, "b", "", [false, true]),
         (one_standby(), Drain, "a", "", [false, true]),
         (one_standby(), Drain, "c", "", [true, true]),
@@ -169,4 +169,47 @@ fn a_drain_that_would_block_commits_is_refused_or_can_be_cancelled() {
     case.cluster.operation = Some(drain("b", true).unwrap());
     let undrains = |name| request(&case, MemberAction::Undrain, name, "", false).is_ok();
     assert!(undrains("b") && !undrains("c"));
+}
+
+#[test]
+fn a_name_must_match_exactly_unless_only_its_slot_remains() {
+    let case = healthy().with_cluster(|it| {
+        it.status.retain_slots = ["b", "long_gone"].map(Into::into).into();
+    });
+    let drain = |name| request(&case, MemberAction::Drain, name, "", true);
+    assert_eq!(drain("B").unwrap_err().hint().unwrap(), "did you mean b?");
+    assert!(drain("long-gone").is_ok());
+}
+
+#[test]
+fn a_rotation_withdraws_unused_tokens_and_is_refused_for_other_missing_voters() {
+    let case = healthy().with_cluster(|it| {
+        it.records.by_name.entry("d".into()).or_default().voter = Some(true);
+    });
+    let rotate = |change: fn(&mut Machines)| {
+        let mut machines = Machines {
+            voters: ["a", "b", "c"].map(|it| (it.into(), true)).into(),
+            ..Machines::default()
+        };
+        change(&mut machines);
+        let request = OperationRequest::Rotate {
+            confirm: false,
+            machines,
+        };
+        plan(&case.cluster, &Settings::default(), &request, WallTime(1))
+    };
+    assert!(rotate(|it| it.joining.push("d".into())).is_err());
+    assert!(rotate(|it| it.departed.push("d".into())).is_err());
+    assert!(rotate(|it| it.absent.push("e".into())).is_err());
+    assert!(rotate(|it| it.unreachable.push("b".into())).is_err());
+    assert_eq!(rotate(|it| it.absent.push("d".into())), rotate(|_| ()));
+
+    let operation = rotate(|_| ()).ok();
+    let case = case.with_view(|it| {
+        it.cluster_operation
+            .operation_read(operation.as_ref(), it.began)
+    });
+    let (_, decision) = case.with_cluster(|it| it.operation = operation).decide();
+    let removes = |it: &DcsWrite| matches!(it, DcsWrite::Records(new) if new.is_removed("d"));
+    assert!(decision.upkeep.writes.iter().any(removes));
 }

@@ -137,10 +137,9 @@ fn kept(
     let kept = match keep {
         Keep::None => return Ok(None),
         Keep::Member(name) => streaming.find(|it| it.name == *name).ok_or_else(|| {
-            err!(
-                "{name} is not a streaming standby, or its replay is delayed or paused",
-                hint = "see pgherd list"
-            )
+            err!("{name} is not a streaming standby, or its replay is delayed or paused")
+                .with_hints(cluster.suggest_member(name.as_str()))
+                .or_hint("see pgherd list")
         })?,
         Keep::Default => streaming
             .rfind(|it| it.doc.tags.allows_promotion())

@@ -4,10 +4,11 @@
 use super::member_request::require_support;
 use crate::View;
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, ClusterOperation, DcsWrite, Error, Instant, Machines, PhaseResult, Plan, Result,
-    Rotation, RotationPhase, bail, err,
+    Cluster, ClusterOperation, DcsWrite, Error, Instant, Machines, MemberName, PhaseResult, Plan,
+    Result, Rotation, RotationPhase, bail, err,
 };
 
 /// Allows for a reboot of a machine.
@@ -26,10 +27,23 @@ pub(super) fn begin(cluster: &Cluster, confirm: bool, machines: &Machines) -> Re
         .voters
         .iter()
         .filter_map(|(name, is_healthy)| (!is_healthy).then_some(name));
-    if let Some(name) = unhealthy.chain(&machines.joining).next() {
+    let withdrawn = unused_tokens(cluster, machines);
+    let mut obstacles = unhealthy
+        .chain(&machines.joining)
+        .chain(&machines.absent)
+        .chain(future_voters(cluster, machines));
+    if let Some(name) =
+        obstacles.find(|it| !withdrawn.contains(it) && !cluster.records.is_removed(it.as_str()))
+    {
         bail!(
             "{name} is not a healthy voter of the store",
             hint = "start it, or run pgherd member remove {name}"
+        );
+    }
+    if let Some(name) = machines.unreachable.first() {
+        bail!(
+            "the agent of {name} does not respond",
+            hint = "start it, or wait until it has left pgherd list"
         );
     }
     let phase = if confirm {
@@ -39,8 +53,48 @@ pub(super) fn begin(cluster: &Cluster, confirm: bool, machines: &Machines) -> Re
     };
     Ok(Rotation {
         phase,
+        withdrawn,
         ..Rotation::default()
     })
+}
+
+/// The store's status shows a new record only after a few seconds.
+fn future_voters<'c>(
+    cluster: &'c Cluster,
+    machines: &'c Machines,
+) -> impl Iterator<Item = &'c MemberName> {
+    let records = cluster.records.by_name.iter();
+    records
+        .filter(|(name, it)| it.voter == Some(true) && !machines.voters.contains_key(*name))
+        .map(|(name, _)| name)
+}
+
+/// The future voters that show no sign of ever having run. The rotation invalidates their tokens.
+fn unused_tokens(cluster: &Cluster, machines: &Machines) -> Vec<MemberName> {
+    let has_run = |name: &MemberName| {
+        cluster.members.contains_key(name)
+            || cluster.status.retain_slots.contains(&name.slot_name())
+            || machines.joining.contains(name)
+            || machines.departed.contains(name)
+    };
+    let unused = future_voters(cluster, machines).filter(|it| !has_run(it));
+    unused.cloned().collect()
+}
+
+/// The leader removes the machines whose tokens are withdrawn.
+pub(super) fn withdraw_tokens(
+    view: &View,
+    cluster: &Cluster,
+    rotation: &Rotation,
+    now: Instant,
+) -> Option<DcsWrite> {
+    let mut records = cluster.records.clone();
+    for name in &rotation.withdrawn {
+        if let Some(record) = records.by_name.get_mut(name) {
+            record.mark_removed();
+        }
+    }
+    (view.leads(now) && records != cluster.records).then_some(DcsWrite::Records(records))
 }
 
 pub(super) fn advance(rotation: &Rotation, result: PhaseResult) -> Rotation {
@@ -59,9 +113,13 @@ pub(super) fn advance(rotation: &Rotation, result: PhaseResult) -> Rotation {
                 has_ended: phase == rotation.phase,
                 error: None,
                 notes,
+                withdrawn: rotation.withdrawn.clone(),
             }
         }
-        PhaseResult::SecretsMissing if rotation.phase < Confirming => Rotation::default(),
+        PhaseResult::SecretsMissing if rotation.phase < Confirming => Rotation {
+            withdrawn: rotation.withdrawn.clone(),
+            ..Rotation::default()
+        },
         PhaseResult::SecretsMissing => failed(
             rotation,
             err!(

@@ -153,9 +153,10 @@ impl Steps for MemberChange {
 }
 
 impl Steps for Rotation {
-    fn due(&self, view: &View, _: &Cluster, key: &ClusterOperation, now: Instant) -> Due {
+    fn due(&self, view: &View, cluster: &Cluster, key: &ClusterOperation, now: Instant) -> Due {
         Due {
-            write: rotation::time_out(view, key, self, now),
+            write: rotation::time_out(view, key, self, now)
+                .or_else(|| rotation::withdraw_tokens(view, cluster, self, now)),
             ..Due::default()
         }
     }

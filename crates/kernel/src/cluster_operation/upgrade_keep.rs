@@ -6,7 +6,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use pgherd_types::{
     Cluster, Error, Keep, Member, MemberName, Result, RunningServer, Settings, StandbyNames,
-    SyncMode, SyncName, Upgrade, WaitedFor, bail, err,
+    SyncMode, SyncName, Upgrade, WaitedFor, err,
 };
 
 /// Applies the operator's choice to an upgrade of all standbys.
@@ -20,7 +20,10 @@ pub(super) fn plan(
         Keep::None => None,
         Keep::Default => by_default(cluster, settings, &upgrade),
         Keep::Member(name) if !upgrade.standbys.contains(name) => {
-            bail!("cannot keep {name}: it is not a standby of this cluster");
+            return Err(
+                err!("cannot keep {name}: it is not a standby of this cluster")
+                    .with_hints(cluster.suggest_member(name.as_str())),
+            );
         }
         Keep::Member(name) => match obstacle(cluster, settings, &upgrade, name) {
             Some(cause) => return Err(cause),

@@ -75,7 +75,7 @@ impl Rotator {
     ) -> Result<PhaseResult> {
         let (phase, me) = (rotation.phase, status.name.as_str());
         let settings = self.load().await.context(me)?;
-        let (agents, machines) = machines(&settings, status).context(me)?;
+        let (agents, machines) = machines(&settings, status, rotation).context(me)?;
         let is_usable = |it: &NewSecrets| match phase {
             RotationPhase::Distributing => it.phase < RotationPhase::Retiring,
             RotationPhase::Confirming => it.phase >= RotationPhase::Retiring,
@@ -122,7 +122,7 @@ impl Rotator {
             }
         }
         result.map(|()| PhaseResult::Completed {
-            notes: notes(&settings, status, completed),
+            notes: notes(&settings, status, rotation, completed),
             secrets_id: secrets.id,
         })
     }
@@ -155,7 +155,11 @@ impl Rotator {
 }
 
 /// This machine, the voters, and the other members that have a key.
-fn machines(settings: &NodeSettings, status: &NodeStatus) -> Result<(Agents, Vec<Agent>)> {
+fn machines(
+    settings: &NodeSettings,
+    status: &NodeStatus,
+    rotation: &Rotation,
+) -> Result<(Agents, Vec<Agent>)> {
     let access = &settings
         .dcs
         .managed()
@@ -173,6 +177,13 @@ fn machines(settings: &NodeSettings, status: &NodeStatus) -> Result<(Agents, Vec
             address: it.to_owned(),
         }));
     }
+    // The store's copy of the records can be a few seconds behind.
+    machines.retain(|it| {
+        let is_removed = status
+            .cluster()
+            .is_some_and(|cluster| cluster.records.is_removed(&it.name));
+        !is_removed && !rotation.withdrawn.contains(&it.name.as_str().into())
+    });
     machines.sort_by_key(|it| (it.name != status.name.as_str(), it.name.clone()));
     machines.dedup_by(|a, b| a.name == b.name);
     Ok((
@@ -280,8 +291,19 @@ fn unchanged(machines: &Completed) -> Vec<Error> {
     SharedSecret::ALL.into_iter().filter_map(note).collect()
 }
 
-fn notes(settings: &NodeSettings, status: &NodeStatus, completed: &Completed) -> Vec<Error> {
+fn notes(
+    settings: &NodeSettings,
+    status: &NodeStatus,
+    rotation: &Rotation,
+    completed: &Completed,
+) -> Vec<Error> {
     let mut notes = unchanged(completed);
+    notes.extend(rotation.withdrawn.iter().map(|name| {
+        err!(
+            "the unused join token of {name} was withdrawn",
+            hint = "if the machine is still to join, print a new one with pgherd join-token"
+        )
+    }));
     let own = [
         ("backup", settings.backup.is_some()),
         ("pgbouncer", settings.pgbouncer.settings.count > 0),
@@ -301,7 +323,7 @@ fn notes(settings: &NodeSettings, status: &NodeStatus, completed: &Completed) ->
     for (name, record) in status.cluster().iter().flat_map(|it| &it.records.by_name) {
         if record.state != RecordedState::Removed && !completed.contains_key(name.as_str()) {
             notes.push(err!(
-                "{name} is down, and has the old secrets",
+                "{name} is down or has not joined yet, and has the old secrets",
                 hint =
                     "run pgherd join-token {name}, and there pgherd init --join --update-secrets"
             ));
