@@ -10,6 +10,7 @@ mod dispatch;
 mod early;
 mod explain;
 mod failover_log;
+mod lasting_requests;
 mod lock;
 mod pooler_log;
 mod publish;
@@ -31,11 +32,13 @@ use crate::mailbox;
 use crate::metrics::Metrics;
 use crate::peer_client::SharedPeers;
 use crate::progress_record::ProgressRecord;
+use crate::request_records::{RecordedRequests, RequestRecords};
 use crate::vote_record::{VoteKeeper, VoteRecord};
 use actix::prelude::*;
 use arc_swap::ArcSwap;
 use desired::Sent;
 use failover_log::FailoverLog;
+use lasting_requests::LastingRequests;
 use pgherd_clock::Stopwatch;
 use pgherd_kernel::{DcsProgress, Exit, Node, Observation, Ready, Reason, Records, Unmanaged};
 use pgherd_messages::coordinator::*;
@@ -73,6 +76,7 @@ pub struct Coordinator {
     vote_requests: early::VoteRequests,
     dcs_probe: early::DcsProbe,
     waiting: requests::Waiting,
+    lasting: LastingRequests,
     /// The time of the next decision, and the task that waits for it.
     alarm: Option<(Instant, SpawnHandle)>,
     reason_log: ReasonLog,
@@ -110,6 +114,9 @@ pub struct CoordinatorParts {
     pub fencing_votes: VoteRecord,
     /// Persists how far the cluster's keys have advanced.
     pub dcs_progress: ProgressRecord,
+    /// Persists operators' requests across agent restarts.
+    pub requests: RequestRecords,
+    pub recorded_requests: RecordedRequests,
     /// Notified when the shutdown is complete.
     pub done: oneshot::Sender<()>,
     /// Receives the reason if the agent must exit and leave PostgreSQL running.
@@ -137,6 +144,7 @@ impl Coordinator {
             vote_requests: early::VoteRequests::default(),
             dcs_probe: early::DcsProbe::default(),
             waiting: requests::Waiting::default(),
+            lasting: LastingRequests::new(parts.requests, parts.recorded_requests),
             alarm: None,
             reason_log: ReasonLog::default(),
             failover_log: FailoverLog::default(),
@@ -179,6 +187,7 @@ impl Coordinator {
         self.waiting.respond_when_published(&self.kernel);
         self.execute(ready, now, ctx);
         self.metrics.turned(turn.elapsed());
+        self.resume_requests(ctx);
     }
 
     /// Steps the kernel without an observation.
@@ -253,6 +262,7 @@ impl Coordinator {
                 report: Some(_), ..
             } if self.changes_slots => self.observe_postgres(),
             Observation::OperationFinished { end, .. } => {
+                self.lasting.operation_finished(&self.kernel, end);
                 let Some(cause) = end.failure() else { return };
                 let operation = self.kernel.operation();
                 let what = match operation {

@@ -50,6 +50,7 @@ pub mod pooler_keeper;
 pub mod postgres_monitor;
 pub mod postgres_operator;
 pub mod progress_record;
+pub mod request_records;
 mod shared;
 pub mod shared_settings;
 pub mod slot_manager;

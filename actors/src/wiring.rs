@@ -40,6 +40,7 @@ use crate::pooler_keeper::{KeeperParts, PoolerKeeper};
 use crate::postgres_monitor::PostgresMonitor;
 use crate::postgres_operator::PostgresOperator;
 use crate::progress_record::ProgressRecord;
+use crate::request_records::RequestRecords;
 use crate::slot_manager::SlotManager;
 use crate::start_up::Inherited;
 use crate::sync_manager::SyncManager;
@@ -208,6 +209,7 @@ pub fn start(parts: NodeParts) -> RunningNode {
         let (failsafe_acks, fencing_votes) =
             (FailsafeRecord::new(state_dir), VoteRecord::new(state_dir));
         let dcs_progress = ProgressRecord::new(state_dir);
+        let requests = RequestRecords::new(state_dir, &parts.postgres.options().data_dir);
         let records = Records {
             leader_grant: parts.inherited.leader_grant,
             paused: parts.inherited.paused,
@@ -238,6 +240,8 @@ pub fn start(parts: NodeParts) -> RunningNode {
             failsafe_acks,
             fencing_votes,
             dcs_progress,
+            recorded_requests: requests.read(),
+            requests,
             scope: parts.scope,
             links,
             fence: parts.inherited.fence,

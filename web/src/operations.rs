@@ -77,6 +77,8 @@ pub enum Operation {
     CancelRestart,
     /// `POST /reinitialize`.
     Reinitialize,
+    /// `DELETE /reinitialize`.
+    CancelReinitialization,
     /// `POST` to the endpoint of a cluster operation.
     Cluster(OperationKind),
     /// `DELETE /rolling-restart`.
@@ -109,6 +111,7 @@ impl Operation {
             Self::Restart => "restart",
             Self::CancelRestart => "cancel restart",
             Self::Reinitialize => "reinitialize",
+            Self::CancelReinitialization => "cancel reinitialization",
             Self::Cluster(kind) => endpoints::of(kind).name,
             Self::AbortRollingRestart => "abort rolling restart",
             Self::Backup => "backup",
@@ -151,6 +154,7 @@ const ROUTES: &[(&str, &str, Operation)] = &[
     ("POST", "restart", Operation::Restart),
     ("DELETE", "restart", Operation::CancelRestart),
     ("POST", "reinitialize", Operation::Reinitialize),
+    ("DELETE", "reinitialize", Operation::CancelReinitialization),
     ("DELETE", "rolling-restart", Operation::AbortRollingRestart),
     ("POST", "backup", Operation::Backup),
     ("POST", "reload", Operation::Reload),
@@ -393,7 +397,8 @@ async fn execute(
                 }
                 NodeRequest::ScheduleRestart(_)
                 | NodeRequest::CancelRestart
-                | NodeRequest::Reinitialize { .. } => Duration::ZERO,
+                | NodeRequest::Reinitialize { .. }
+                | NodeRequest::CancelReinitialization => Duration::ZERO,
             };
             ask_node(request, timeout + RESTART_TIMEOUT, state)
                 .await
@@ -407,6 +412,11 @@ async fn execute(
             ask_node(request, REQUEST_TIMEOUT, state)
                 .await
                 .map(node_requests::reinitialize_response)
+        }
+        Operation::CancelReinitialization => {
+            ask_node(NodeRequest::CancelReinitialization, REQUEST_TIMEOUT, state)
+                .await
+                .map(node_requests::cancel_reinitialization_response)
         }
         Operation::Reload => {
             ask(requests, |r| &r.reload, ReloadRequested, REQUEST_TIMEOUT).await?;

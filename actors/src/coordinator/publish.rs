@@ -30,6 +30,7 @@ impl Coordinator {
             // The hints are about an election that does not end, and suggest a loss of data.
             status.reason.text = status.reason.text.without_hint();
         }
+        self.lasting.stepped(&self.kernel, &mut status);
         conditions::update(&step.reason, &status);
         status.conditions = conditions::active(&status);
         let status = Arc::new(status);

@@ -9,7 +9,8 @@ use pgherd_kernel::{Node, Observation};
 use pgherd_messages::coordinator::{FailsafeResponse, RequestFailsafe, RequestNodeOperation};
 use pgherd_messages::dcs_watcher::{DcsCommand, FreshCluster};
 use pgherd_messages::postgres_operator::OperatorCommand;
-use pgherd_process::task::spawn_blocking;
+use pgherd_process::task::{self, spawn_blocking};
+use pgherd_state_file::names::REINITIALIZATION;
 use pgherd_types::{NodeRequest, NodeRequestResult, PostgresState, RequestId, err};
 use std::collections::BTreeMap;
 use std::future::{Future, ready};
@@ -27,6 +28,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(3);
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long the member key may take to show a scheduled restart.
 const SCHEDULE_PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a response waits for the request to be written to disk.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Requests whose clients wait for the result.
 #[derive(Default)]
@@ -43,7 +46,7 @@ pub(super) struct Waiting {
 }
 
 impl Waiting {
-    fn next(&mut self) -> RequestId {
+    pub(super) fn next(&mut self) -> RequestId {
         self.last += 1;
         RequestId(self.last)
     }
@@ -193,8 +196,31 @@ impl Coordinator {
                 });
                 SCHEDULE_PUBLISH_TIMEOUT + RESTART_GRACE
             }
-            NodeRequest::Reinitialize { .. } => {
-                let _ = responder.send(NodeRequestResult::Done);
+            NodeRequest::Reinitialize { from_leader, .. } => {
+                let recorded = self
+                    .lasting
+                    .begin_reinitialization(*from_leader, &self.kernel);
+                // A failed disk is a reason to reinitialize, so it must not prevent the response.
+                task::spawn(async move {
+                    let _ = tokio::time::timeout(RECORD_TIMEOUT, recorded).await;
+                    let _ = responder.send(NodeRequestResult::Done);
+                });
+                RESTART_GRACE
+            }
+            NodeRequest::CancelReinitialization => {
+                let Some(recorded) = self.lasting.abort_reinitialization() else {
+                    let _ = responder.send(NodeRequestResult::NothingScheduled);
+                    return RESTART_GRACE;
+                };
+                task::spawn(async move {
+                    let _ = responder.send(match tokio::time::timeout(RECORD_TIMEOUT, recorded).await {
+                        Ok(true) => NodeRequestResult::Done,
+                        Ok(false) | Err(_) => NodeRequestResult::Failed(err!(
+                            "the reinitialization was canceled, but a restart of the agent may resume it",
+                            hint = "check the disk, and delete {REINITIALIZATION} in the state directory"
+                        )),
+                    });
+                });
                 RESTART_GRACE
             }
         };
@@ -214,6 +240,7 @@ fn describe(request: &NodeRequest) -> String {
         NodeRequest::Reinitialize {
             from_leader: false, ..
         } => "reinitialization requested".to_owned(),
+        NodeRequest::CancelReinitialization => "abort of the reinitialization requested".to_owned(),
     }
 }
 

@@ -5,7 +5,8 @@ mod election;
 mod extension;
 
 pub use extension::{
-    Disk, EarlyFailover, Reason, Refusal, Slot, StatusExtension, Timing, Upstream,
+    Disk, EarlyFailover, Reason, Refusal, ReinitializationStatus, Slot, StatusExtension, Timing,
+    Upstream,
 };
 
 use crate::Field;

@@ -1,4 +1,5 @@
 //! Operators' requests to this node.
 
+pub mod reinitialization;
 pub mod restart;
 pub mod validation;

@@ -189,7 +189,7 @@ pub enum Reason {
     Reinitializing,
     /// A reinitialization is not carried out because this node is the leader.
     LeaderIsNotReinitialized,
-    /// A running operation is being cancelled for a forced reinitialization.
+    /// A running operation is being cancelled because a reinitialization was forced or aborted.
     #[strum(serialize = "MakingRoom")]
     CancellingForRequest { name: &'static str },
     /// A rewind or base backup is being cancelled because its source is no longer the leader.

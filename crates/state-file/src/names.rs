@@ -113,6 +113,14 @@ pub const PGPASS: Pattern = Pattern("pgpass.<purpose>");
 /// The connection parameters of a running tool.
 pub const SERVICE: Pattern = Pattern("service.<purpose>");
 
+// Operators' requests
+
+/// The last requested reinitialization and its result. Deleting it while the agent is stopped
+/// withdraws the request.
+pub const REINITIALIZATION: &str = "reinitialization.json";
+/// Exists while a restart is scheduled.
+pub const SCHEDULED_RESTART: &str = "scheduled_restart.json";
+
 // Bootstrap and cloning
 
 /// Marks an unfinished bootstrap, clone or restore, and identifies its process.

@@ -39,6 +39,7 @@ pub fn primary() -> NodeStatus {
     };
     NodeStatus {
         awaits_reinitialization: false,
+        reinitialization: None,
         operation: None,
         is_fast_shutdown: false,
         hands_over: false,
@@ -79,6 +80,7 @@ pub fn replica() -> NodeStatus {
         own_failover: None,
         store: pgherd_types::StoreDescription::new("etcd", String::new()),
         awaits_reinitialization: false,
+        reinitialization: None,
         operation: None,
         is_fast_shutdown: false,
         hands_over: false,

@@ -41,6 +41,7 @@ pub mod postgres;
 mod program;
 pub mod progress;
 mod progress_timer;
+mod reinitialization;
 pub mod restore;
 pub mod revision;
 pub mod rotation;
@@ -106,6 +107,7 @@ pub use postgres::{
 pub use program::Program;
 pub use progress::{CopyKind, CopyProgress};
 pub use progress_timer::ProgressTimer;
+pub use reinitialization::{LeaderTerm, Reinitialization, ReinitializationResult};
 pub use restore::{
     Bound, RecoveryEnd, Restore, RestoreFindings, RestorePhase, RestorePoint, RestoreQuery,
     RestoreStep, RestoreTarget, RestoredTimeline,

@@ -121,6 +121,8 @@ pub enum NodeRequest {
         /// Clone from the leader rather than from a replica.
         from_leader: bool,
     },
+    /// Withdraw the reinitialization, and stop its clone.
+    CancelReinitialization,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -133,7 +135,7 @@ pub enum NodeRequestResult {
     /// Another operation is in progress. Holds its name as shown in status lines.
     Busy(String),
     AlreadyScheduled,
-    /// There is no scheduled restart to cancel.
+    /// There is no scheduled restart or reinitialization to cancel.
     NothingScheduled,
     /// The request is not allowed in maintenance mode.
     Paused,

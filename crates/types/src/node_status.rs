@@ -43,6 +43,8 @@ pub struct NodeStatus {
     pub phase: ServerPhase,
     /// A reinitialization was requested and has not completed.
     pub awaits_reinitialization: bool,
+    /// The last reinitialization that an operator has requested.
+    pub reinitialization: Option<crate::Reinitialization>,
     /// Until when the node may report itself as the leader; `None` if it may not.
     pub leader_until: Option<Instant>,
     /// This agent's lease in the DCS.

@@ -89,6 +89,14 @@ pub fn described(change: Operation) -> Described {
                 ..reinitialize
             }
         }
+        Operation::CancelReinitialization => changing(
+            "Cancel the requested reinitialization",
+            None,
+            vec![
+                text_response(200, "the request was withdrawn"),
+                text_response(404, "none is in progress"),
+            ],
+        ),
         Operation::Cluster(kind) => {
             let endpoint = endpoints::of(kind);
             let (summary, body) = endpoint.post;

@@ -176,8 +176,15 @@ async fn await_reinitialization(
             .progress
             .map_or(0, |progress| progress.done_bytes);
         timer.observe(done_bytes.max(*timer.measure()), boottime());
+        let requested = status.load().reinitialization.clone();
+        if let Some(cause) = requested.as_ref().and_then(|it| it.result.cause()) {
+            let text = err!("the reinitialization was canceled", source = cause);
+            return Response::error(StatusCode::CONFLICT, text);
+        }
         let runs = |status: &NodeStatus| {
-            status.operation.is_none() && status.phase == ServerPhase::Running
+            status.operation.is_none()
+                && status.phase == ServerPhase::Running
+                && !status.awaits_reinitialization
         };
         if runs(&status.load()) && began() {
             return Response::text(

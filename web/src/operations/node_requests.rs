@@ -225,6 +225,18 @@ pub fn reinitialize_response(end: NodeRequestResult) -> Response {
     }
 }
 
+/// Builds the response to `DELETE /reinitialize`.
+pub fn cancel_reinitialization_response(end: NodeRequestResult) -> Response {
+    match end {
+        NodeRequestResult::Done => Response::text(StatusCode::OK, "reinitialization canceled"),
+        NodeRequestResult::NothingScheduled => Response::text(
+            StatusCode::NOT_FOUND,
+            "no requested reinitialization is in progress",
+        ),
+        other => cancel_response(other),
+    }
+}
+
 fn busy(action: &str) -> Response {
     Response::text(
         StatusCode::SERVICE_UNAVAILABLE,

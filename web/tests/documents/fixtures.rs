@@ -123,6 +123,12 @@ pub fn cloning() -> NodeStatus {
         postgres: observed(Server::Stopped),
         operation: Some("clone"),
         awaits_reinitialization: true,
+        reinitialization: Some(pgherd_types::Reinitialization {
+            requested_at: pgherd_types::WallTime(1_795_298_400_000),
+            from_leader: false,
+            term: None,
+            result: pgherd_types::ReinitializationResult::Running,
+        }),
         progress: Some(PROGRESS),
         ..replica()
     }

@@ -15,6 +15,7 @@ document! {
         operation?: Option<String>,
         /// A reinitialization was requested and has not completed.
         awaits_reinitialization = "awaits_new_copy"?: bool,
+        reinitialization?: Option<ReinitializationStatus>,
         #[schema(value_type = schemas::CopyProgress)]
         progress?: Option<CopyProgress>,
         /// Reported by a standby; null if it has no upstream.
@@ -73,6 +74,16 @@ document! {
         host: Option<String>,
         #[schema(value_type = u16)]
         port: Option<u16>,
+    }
+
+    /// The last reinitialization that an operator has requested.
+    pub struct ReinitializationStatus {
+        id: u64,
+        /// `running`, `done` or `canceled`.
+        result: String,
+        /// Why it was canceled.
+        #[schema(value_type = String)]
+        error?: Option<Error>,
     }
 
     /// The last switchover or failover request that this member rejected.

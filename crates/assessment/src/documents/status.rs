@@ -6,7 +6,7 @@ use crate::node::{blocked_commits, dcs_unavailable, server, standing};
 use pgherd_api::Field;
 use pgherd_api::status::{
     Disk, EarlyFailover, Identity, ParameterChange, PendingParameters, Reason, Refusal,
-    ReplicationConnection, Status, StatusExtension, Timing, Upstream, Xlog,
+    ReinitializationStatus, ReplicationConnection, Status, StatusExtension, Timing, Upstream, Xlog,
 };
 use pgherd_types::node_status::NodeStatus;
 use pgherd_types::{
@@ -181,6 +181,14 @@ fn extension(status: &NodeStatus, now: Instant) -> StatusExtension {
         },
         operation: status.operation.map(str::to_owned),
         awaits_reinitialization: status.awaits_reinitialization,
+        reinitialization: status
+            .reinitialization
+            .as_ref()
+            .map(|it| ReinitializationStatus {
+                id: it.requested_at.0.unsigned_abs(),
+                result: it.result.as_str().to_owned(),
+                error: it.result.cause().cloned(),
+            }),
         progress: status.progress,
         upstream: standby.map_or(Field::Absent, |standby| {
             Field::or_null(standby.upstream.clone().map(upstream))

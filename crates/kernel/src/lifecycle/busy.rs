@@ -19,7 +19,7 @@ const EXPECTED_START_TIME: Duration = Duration::from_secs(2);
 pub fn busy(view: &View, running: &RunningOperation, now: Instant) -> Verdict {
     let name = running.operation.description();
     let has_leader = view.cluster.get().is_some_and(|c| c.leader.is_some());
-    if is_preempted_by_reinit(view, running) {
+    if is_preempted_by_reinit(view, running) || is_canceled_reinit(view, running) {
         return Verdict::act(
             Action::Cancel(running.id),
             Reason::CancellingForRequest { name },
@@ -115,6 +115,14 @@ fn starting_with_wrong_upstream(
 fn is_preempted_by_reinit(view: &View, running: &RunningOperation) -> bool {
     let wanted = matches!(view.operator.pending(), Some(PendingRequest::Reinitialize { at, .. }) if *at >= running.since);
     wanted && !running.cancelled && !matches!(running.operation, Operation::Stop { .. })
+}
+
+fn is_canceled_reinit(view: &View, running: &RunningOperation) -> bool {
+    matches!(running.operation, Operation::Clone { replace: true, .. })
+        && !running.cancelled
+        && view
+            .operator
+            .is_reinitialization_canceled_since(running.since)
 }
 
 #[cfg(test)]

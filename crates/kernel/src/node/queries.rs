@@ -5,7 +5,7 @@ use super::Node;
 use crate::election::race;
 use crate::explain::{self, Candidate, Prediction};
 use crate::leader::failsafe;
-use crate::operator::validation;
+use crate::operator::{reinitialization, validation};
 use crate::poolers::{self, Change, PauseFailures};
 use crate::report::status;
 use crate::state::failsafe::FailsafeAcks;
@@ -19,8 +19,8 @@ use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
     Cluster, Error, FencingVote, Instant, Losses, MemberName, NodeRequest, NodeRequestResult,
-    NodeStatus, Now, Operation, PeerStatus, PostgresState, Reach, Resignation, Revision, Settings,
-    SyncNames,
+    NodeStatus, Now, Operation, PeerStatus, PostgresState, Reach, Reinitialization, Resignation,
+    Revision, Settings, SyncNames,
 };
 
 /// The facts behind a decision that [`NodeStatus`] does not contain.
@@ -159,6 +159,21 @@ impl Node {
     /// Checks whether the request is acceptable now. The error is the response to the client.
     pub fn validate(&self, request: &NodeRequest, now: Instant) -> Result<(), NodeRequestResult> {
         validation::validate(&self.view, request, now)
+    }
+
+    /// The request that continues a reinitialization of the previous agent, or why it is canceled.
+    /// `None` until that can be decided.
+    pub fn resume_reinitialization(
+        &self,
+        inherited: &Reinitialization,
+        now: Now,
+    ) -> Option<Result<NodeRequest, Error>> {
+        reinitialization::resume(&self.view, inherited, now)
+    }
+
+    /// Whether a reinitialization was requested and has neither completed nor been canceled.
+    pub fn awaits_reinitialization(&self) -> bool {
+        crate::report::member::awaits_reinitialization(&self.view)
     }
 
     /// Whether an operation or another request is in progress.

@@ -65,7 +65,7 @@ pub fn validate(view: &View, request: &NodeRequest, now: Instant) -> Result<(), 
         NodeRequest::CancelRestart if view.operator.scheduled_restart().is_none() => {
             Err(NodeRequestResult::NothingScheduled)
         }
-        NodeRequest::CancelRestart => Ok(()),
+        NodeRequest::CancelRestart | NodeRequest::CancelReinitialization => Ok(()),
         NodeRequest::Reinitialize { force, .. } => {
             let leader = view.leader_key().ok_or(NodeRequestResult::NoLeader)?;
             if leader.name == view.me.name || view.leads(now) {
@@ -256,6 +256,7 @@ impl View {
             NodeRequest::Reinitialize { from_leader, .. } => {
                 self.operator.begin_reinitialization(from_leader, now);
             }
+            NodeRequest::CancelReinitialization => self.operator.cancel_reinitialization(now),
         }
     }
 

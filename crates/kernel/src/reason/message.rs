@@ -247,7 +247,7 @@ impl Reason {
                 "cancelling {name}: its source {source} has been replaced by {leader} as the leader"
             ),
             Self::CancellingForRequest { name } => {
-                err!("cancelling {name}: reinitialization was requested")
+                err!("cancelling {name}: a reinitialization was requested or aborted")
             }
             Self::DeferringToCandidate { candidate } => err!(
                 "following a different leader because i am not the healthiest node: {candidate} is \

@@ -29,6 +29,7 @@ pub enum PendingRequest {
 pub struct OperatorRequests {
     pending: Option<PendingRequest>,
     start_is_owed: bool,
+    reinitialization_canceled_at: Option<Instant>,
     scheduled_restart: Option<ScheduledRestart>,
     refused: Option<RefusedRequest>,
 }
@@ -102,6 +103,16 @@ impl OperatorRequests {
     pub fn end_reinitialization(&mut self) {
         self.pending
             .take_if(|it| matches!(it, PendingRequest::Reinitialize { .. }));
+    }
+
+    pub fn cancel_reinitialization(&mut self, at: Instant) {
+        self.end_reinitialization();
+        self.reinitialization_canceled_at = Some(at);
+    }
+
+    /// Whether a reinitialization was canceled at this time or later.
+    pub fn is_reinitialization_canceled_since(&self, since: Instant) -> bool {
+        self.reinitialization_canceled_at >= Some(since)
     }
 
     pub fn refuse(&mut self, request: RefusedRequest) {
