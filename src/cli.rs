@@ -35,6 +35,7 @@ pub mod packaging;
 pub mod pager;
 pub mod patroni;
 pub mod pause;
+mod progress;
 pub mod python_json;
 pub mod query;
 pub mod reinit;

@@ -5,6 +5,7 @@ pub mod target;
 
 use super::client::ClusterArguments;
 use super::console::{Outcome, Stop, Verdict};
+use super::progress::Progress;
 use super::session::{Connection, Session};
 use super::table::{Align, Column, Table};
 use awc::http::Method;
@@ -14,15 +15,19 @@ use pgherd_api::cluster_operation::ClusterOperationAccepted;
 use pgherd_api::requests::{BackupRequest, BackupRequestKind};
 use pgherd_api_client::{Request, Response, printable};
 use pgherd_assessment::size;
+use pgherd_clock::boottime;
 use pgherd_conditions::member_key::{BACKUP_DAMAGED, REPOSITORY_FAILING};
 use pgherd_types::{Cluster, Member, bail, err};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// The longest wait of a member is that for the archiver.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(135);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the command waits for an agent that does not respond.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
 const PROGRESS_STEP_PERCENT: u8 = 10;
 
 #[derive(Args)]
@@ -175,42 +180,29 @@ async fn take(session: &Session<'_>, leader: &Member, is_full: bool) -> Outcome 
         BackupRequestKind::Incremental
     };
     let accepted = request(session, leader, kind).await?;
-    let id = serde_json::from_str::<ClusterOperationAccepted>(&accepted.body)
-        .unwrap_or_default()
-        .id;
-    let mut printed = String::new();
-    loop {
-        let attempts = status(session, leader, "/backup").await?.attempts;
-        let attempt = attempts.into_iter().find(|it| Some(it.id) == id);
-        let attempt = attempt.ok_or_else(|| {
-            err!(
-                "the agent of {} was restarted",
+    session.console.set_unfinished(err!(
+        "the backup continues on {}",
+        leader.name,
+        hint = "see pgherd backup list for its result"
+    ));
+    if !await_backup(session, leader, &accepted).await? {
+        session.console.print(format!(
+            "The agent of {} was restarted; requesting the backup again.",
+            leader.name
+        ))?;
+        let accepted = patiently(session, async || request(session, leader, kind).await).await?;
+        let hint =
+            "a backup that the previous agent began may still be running; see pgherd backup list";
+        let ended = await_backup(session, leader, &accepted).await;
+        if !ended.map_err(|stop| stop.into_error().with_hint(hint))? {
+            bail!(
+                "the agent of {} was restarted twice during the backup",
                 leader.name,
-                hint = "see pgherd backup list"
-            )
-        })?;
-        for warning in &attempt.warnings {
-            session.console.warn(printable(warning));
+                hint = "see its log, and pgherd backup list"
+            );
         }
-        let line = match (attempt.state, attempt.percent) {
-            (AttemptState::Done, _) => break,
-            (AttemptState::Failed, _) => bail!(
-                "the backup has failed: {}",
-                printable(attempt.error.unwrap_or_default())
-            ),
-            (AttemptState::Running, Some(percent @ PROGRESS_STEP_PERCENT..)) => {
-                format!("{}% copied", percent - percent % PROGRESS_STEP_PERCENT)
-            }
-            (AttemptState::Waiting | AttemptState::Running, _) => {
-                format!("Taking a backup on {}.", leader.name)
-            }
-        };
-        if line != printed {
-            session.console.print(&line)?;
-            printed = line;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
+    session.console.take_unfinished();
     let mut status = status(session, leader, "/backup?look=now").await?;
     if let Some(damage) = status.problems.iter().find(|it| it.id == BACKUP_DAMAGED.id) {
         return Err(Stop::Error(printable(&damage.text).into()));
@@ -228,6 +220,71 @@ async fn take(session: &Session<'_>, leader: &Member, is_full: bool) -> Outcome 
         },
     ))?;
     Ok(Verdict::Done)
+}
+
+/// Repeats a request while the agent is down, or does not manage its primary yet.
+async fn patiently<T>(
+    session: &Session<'_>,
+    request: impl AsyncFn() -> Result<T, Stop>,
+) -> Result<T, Stop> {
+    let (progress, began_at) = (Progress::<()>::begin(session.console), boottime());
+    loop {
+        match request().await {
+            Err(Stop::Error(cause)) if boottime().since(began_at) < OUTAGE_TIMEOUT => {
+                progress.remind(cause);
+            }
+            Err(Stop::Error(cause)) => bail!(
+                "the result of the backup is unknown",
+                source = cause,
+                hint = "see pgherd backup list"
+            ),
+            result => return result,
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits for the result of a backup. `false` if a restart of the agent has ended it.
+async fn await_backup(
+    session: &Session<'_>,
+    leader: &Member,
+    accepted: &Response,
+) -> Result<bool, Stop> {
+    let id = serde_json::from_str::<ClusterOperationAccepted>(&accepted.body)
+        .unwrap_or_default()
+        .id;
+    let (mut progress, mut warned) = (Progress::begin(session.console), BTreeSet::new());
+    loop {
+        let polled = patiently(session, async || status(session, leader, "/backup").await);
+        let attempts = polled.await?.attempts;
+        let Some(attempt) = attempts.into_iter().find(|it| Some(it.id) == id) else {
+            return Ok(false);
+        };
+        for warning in attempt.warnings.iter().map(printable) {
+            if warned.insert(warning.clone()) {
+                session.console.warn(warning);
+            }
+        }
+        let line = match (attempt.state, attempt.percent) {
+            (AttemptState::Done, _) => return Ok(true),
+            (AttemptState::Failed, _) => bail!(
+                "the backup has failed: {}",
+                printable(attempt.error.unwrap_or_default())
+            ),
+            (AttemptState::Running, Some(percent @ PROGRESS_STEP_PERCENT..)) => {
+                format!("{}% copied", percent - percent % PROGRESS_STEP_PERCENT)
+            }
+            (AttemptState::Waiting | AttemptState::Running, _) => {
+                format!("Taking a backup on {}.", leader.name)
+            }
+        };
+        if progress.enters(line.clone()) {
+            session.console.print(line)?;
+        }
+        let percent = attempt.percent.unwrap_or(0);
+        progress.remind(format!("the backup on {}, {percent}% copied", leader.name));
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Without a leader, any member can list and expire the backups.

@@ -15,6 +15,7 @@ use super::{
     restart, show_config, standby_cluster, status, switchover, version,
 };
 use clap::{Args, Subcommand};
+use pgherd_api_client::printable;
 use std::future::Future;
 
 /// A command's own arguments plus the connection options.
@@ -228,10 +229,21 @@ where
     }
     match &outcome {
         Err(Stop::Error(text) | Stop::Usage(text)) => console.error(text),
-        Err(Stop::Aborted) => console.print_error("Aborted!"),
+        Err(Stop::Aborted) => report_interruption(console, called_as),
         Err(Stop::OutputClosed) | Ok(_) => {}
     }
     called_as.exit_code(&outcome)
+}
+
+/// `patronictl` always prints Patroni's message.
+fn report_interruption(console: &Console, called_as: CalledAs) {
+    let unfinished = console.take_unfinished();
+    if unfinished.is_none() || called_as == CalledAs::Patronictl {
+        console.print_error("Aborted!");
+    }
+    if let Some(work) = unfinished {
+        console.print_error(format!("Interrupted, but {}", printable(work)));
+    }
 }
 
 /// Waits for Ctrl-C. If no signal handler can be installed, this never completes and Ctrl-C

@@ -1,12 +1,16 @@
 //! Requests a cluster operation and watches it. The operation continues if the command exits.
 
 use super::console::Stop;
+use super::progress::{Progress, members_work};
 use super::session::{Session, leader_first};
 use awc::http::Method;
 use pgherd_api::cluster_operation::ClusterOperationAccepted;
 use pgherd_api_client::{Request, printable};
 use pgherd_clock::boottime;
-use pgherd_types::{Cluster, ClusterOperation, OperationKind, ProgressTimer, Result, bail, err};
+use pgherd_types::{
+    Cluster, ClusterOperation, Error, OperationKind, Plan, ProgressTimer, Restore, RestorePhase,
+    Result, Upgrade, UpgradePhase, bail, err,
+};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -30,6 +34,11 @@ pub async fn request(
         body,
         timeout: REQUEST_TIMEOUT,
     };
+    session.console.set_unfinished(err!(
+        "the request may have been accepted, and the {} then continues",
+        kind.description(),
+        hint = "see pgherd status"
+    ));
     let mut cause = err!("the cluster has no member");
     for member in leader_first(cluster) {
         match session.rest.call_verified(member, request.clone()).await {
@@ -72,6 +81,7 @@ pub async fn watch<T>(
 ) -> Result<T, Stop> {
     let (mut dcs, mut latest) = (session.dcs(scope).await?, None);
     let (mut read_at, mut timer) = (boottime(), ProgressTimer::start(None, boottime()));
+    let progress = Progress::<()>::begin(session.console);
     loop {
         // A rotation changes the credentials of the store.
         if let Some(new) = latest.as_ref().unwrap_or(session).reopened()
@@ -85,13 +95,20 @@ pub async fn watch<T>(
                 let operation = reading.cluster.operation.as_ref().filter(|it| it.id == id);
                 let operation = operation.ok_or_else(|| {
                     err!(
-                        "the operation was removed or replaced",
+                        "the result is unknown, because the operation was removed or replaced",
                         hint = "see pgherd events"
                     )
                 })?;
+                session
+                    .console
+                    .set_unfinished(continuation(scope, operation));
                 if let Some(result) = report(&reading.cluster, operation)? {
+                    session.console.take_unfinished();
                     return Ok(result);
                 }
+                let state = operation.planned().describe(&reading.cluster);
+                let state = state.unwrap_or_else(|| "the primary is not running yet".to_owned());
+                progress.remind(state + &members_work(&reading.cluster));
                 timer.observe(
                     Some((operation.revision, reading.cluster.members_work())),
                     read_at,
@@ -104,12 +121,60 @@ pub async fn watch<T>(
                 }
             }
             Err(error) if boottime().since(read_at) > OUTAGE_TIMEOUT => {
-                return Err(session.dcs_error("watch the operation", error));
+                let cause = session.dcs_error("watch the operation", error).into_error();
+                let hint =
+                    "the operation continues when the members reach the DCS; see pgherd status";
+                return Err(cause.with_hint(hint).into());
             }
-            Err(_) => {}
+            Err(_) => progress.remind(format!("{} does not respond", session.dcs_name())),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// How to follow the operation and, if its phase allows that, how to abort it.
+fn continuation(scope: &str, operation: &ClusterOperation) -> Error {
+    let (follow, abort) = match &operation.plan {
+        Plan::Restart(_) => ("status", Some(format!("restart {scope} --rolling --abort"))),
+        Plan::Upgrade(it) => (
+            "upgrade",
+            (it.phase.precedes_commit()).then(|| format!("upgrade {scope} --abort")),
+        ),
+        Plan::Restore(it) => (
+            "restore",
+            (it.phase.can_abort() || (it.phase == RestorePhase::Restoring && it.is_revertible()))
+                .then(|| format!("restore {scope} --revert")),
+        ),
+        Plan::Member(it) => (
+            "status",
+            (it.action.drains()).then(|| format!("member undrain {}", it.member)),
+        ),
+        Plan::Rotation(_) => ("status", Some("rotate --abort".to_owned())),
+    };
+    let abort = abort.map(|it| format!(", or abort it with pgherd {it}"));
+    let abort = abort.unwrap_or_default();
+    let part = match &operation.plan {
+        Plan::Upgrade(Upgrade {
+            check_only: true, ..
+        })
+        | Plan::Restore(Restore {
+            check_only: true, ..
+        }) => "check of the ",
+        Plan::Upgrade(Upgrade {
+            phase: UpgradePhase::Reverting,
+            ..
+        })
+        | Plan::Restore(Restore {
+            phase: RestorePhase::Reverting,
+            ..
+        }) => "revert of the ",
+        _ => "",
+    };
+    err!(
+        "the {part}{} continues",
+        operation.kind().description(),
+        hint = "follow it with pgherd {follow} {scope}{abort}"
+    )
 }
 
 /// Reports each new description of the operation, and returns the operation once it has ended.

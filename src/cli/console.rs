@@ -3,9 +3,9 @@
 use super::colour::{Colour, Palette};
 use parking_lot::Mutex;
 use pgherd_node_config::encoding::text_of;
-use pgherd_types::{Error, ResultExt, err};
+use pgherd_types::{Error, Instant, ResultExt, err};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fmt::Display;
 use std::io::{BufRead, BufReader, IsTerminal, Read, Write};
 use std::sync::Arc;
@@ -72,6 +72,9 @@ pub struct Console {
     /// The colours of standard output.
     pub palette: Palette,
     error_palette: Palette,
+    printed_at: Cell<Instant>,
+    /// What continues in the cluster if the command is interrupted now.
+    unfinished: RefCell<Option<Error>>,
 }
 
 impl Console {
@@ -109,11 +112,30 @@ impl Console {
             terminal,
             palette: Palette::default(),
             error_palette: Palette::default(),
+            printed_at: Cell::default(),
+            unfinished: RefCell::default(),
         }
+    }
+
+    /// The time of the last output on either stream.
+    pub fn printed_at(&self) -> Instant {
+        self.printed_at.get()
+    }
+
+    /// Sets what an interrupted command reports: the work that continues without it, with a hint on
+    /// how to follow or abort that work.
+    pub fn set_unfinished(&self, work: Error) {
+        self.unfinished.replace(Some(work));
+    }
+
+    /// Call it once the result of the work is known.
+    pub fn take_unfinished(&self) -> Option<Error> {
+        self.unfinished.take()
     }
 
     /// Writes text to standard output, without adding a line break.
     pub fn write(&self, text: &str) -> Result<(), Stop> {
+        self.printed_at.set(pgherd_clock::boottime());
         let mut out = self.out.borrow_mut();
         out.write_all(text.as_bytes())
             .and_then(|()| out.flush())
@@ -127,6 +149,7 @@ impl Console {
 
     /// Writes a line to standard error. A failure is ignored because it cannot be reported.
     pub fn print_error(&self, line: impl Display) {
+        self.printed_at.set(pgherd_clock::boottime());
         let _ = writeln!(self.err.borrow_mut(), "{line}");
     }
 

@@ -3,7 +3,7 @@
 use super::console::{Outcome, Stop, Verdict};
 use super::session::{Session, loop_wait_s, paused};
 use clap::Args;
-use pgherd_types::{Cluster, bail};
+use pgherd_types::{Cluster, bail, err};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -55,6 +55,10 @@ async fn toggle(session: &Session<'_>, arguments: &PauseArguments, pause: bool) 
         session.console.print(format!(
             "'{action}' request sent, waiting until it is recognized by all nodes"
         ))?;
+        session.console.set_unfinished(err!(
+            "cluster management is {done}, which the members are still applying",
+            hint = "see pgherd list {scope}"
+        ));
         let late = late_members(session, &scope, &cluster, pause).await?;
         if !late.is_empty() {
             let time = loop_wait_s(&cluster) + 1;

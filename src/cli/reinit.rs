@@ -1,17 +1,17 @@
 //! `reinit`: reinitializes replicas.
 
+mod wait;
+
 use super::console::{Outcome, Stop, Verdict};
 use super::selection::{RoleFilter, confirm, names, select};
 use super::session::Session;
 use awc::http::Method;
 use clap::Args;
 use pgherd_api::requests::ReinitializeRequest;
-use pgherd_api::status::Status;
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request, Response};
-use pgherd_types::{Cluster, CopyProgress, Member, err};
+use pgherd_types::{Cluster, Member, err};
 use serde_json::json;
-use std::collections::BTreeMap;
-use std::time::Duration;
+use wait::Wait;
 
 #[derive(Args)]
 pub struct ReinitArguments {
@@ -33,9 +33,11 @@ pub struct ReinitArguments {
     /// Maximum time to wait with --wait, in seconds. Reinitialization continues after the timeout.
     #[arg(long, value_name = "SECONDS", default_value_t = 24 * 3600)]
     timeout: u64,
+    /// Abort the requested reinitialization. The member keeps its data directory, unless that was
+    /// already removed to free disk space.
+    #[arg(long, conflicts_with_all = ["from_leader", "wait"])]
+    abort: bool,
 }
-
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 pub async fn reinit(session: &Session<'_>, arguments: &ReinitArguments) -> Outcome {
     let (scope, named) = &session
@@ -46,29 +48,50 @@ pub async fn reinit(session: &Session<'_>, arguments: &ReinitArguments) -> Outco
     session.print_members(scope, &cluster)?;
     let members = choose_members(session, arguments, (scope, named), &cluster).await?;
     if members.is_empty() {
+        let action = if arguments.abort {
+            "aborted"
+        } else {
+            "reinitialized"
+        };
         session.console.error(err!(
-            "no member was named, so nothing was reinitialized",
+            "no member was named, so nothing was {action}",
             hint = "the arguments are CLUSTER MEMBER"
         ));
         return Ok(Verdict::Refused);
     }
-    confirm(session, "reinitialize", &members, None, force).await?;
-    let (mut verdict, mut started) = (Verdict::Done, Vec::new());
+    if !arguments.abort {
+        confirm(session, "reinitialize", &members, None, force).await?;
+    }
+    let (mut verdict, mut accepted) = (Verdict::Done, Vec::new());
     for member in members {
-        let result = reinit_member(session, member, arguments).await?;
+        let requested = Vec::from_iter(accepted.iter().copied().chain([member]));
+        session.console.set_unfinished(err!(
+            "a request may have been accepted by {}, and then continues",
+            names(&requested),
+            hint = "see pgherd list {scope}"
+        ));
+        let result = match arguments.abort {
+            true => abort_member(session, member).await?,
+            false => reinit_member(session, member, arguments).await?,
+        };
         if result == Verdict::Done {
-            started.push(member);
+            accepted.push(member);
         }
         verdict = verdict.max(result);
     }
-    if arguments.wait && !started.is_empty() {
-        verdict = verdict.max(wait(session, started, arguments.timeout).await?);
+    if (arguments.wait || arguments.abort) && !accepted.is_empty() {
+        let wait = Wait {
+            session,
+            scope,
+            is_abort: arguments.abort,
+        };
+        verdict = verdict.max(wait.run(accepted, arguments.timeout).await?);
     }
     Ok(verdict)
 }
 
 /// Reinitialization is destructive, so members must be named explicitly, as arguments or at the
-/// prompt. With `--force` there is no prompt.
+/// prompt. With `--force` or `--abort` there is no prompt.
 async fn choose_members<'c>(
     session: &Session<'_>,
     arguments: &ReinitArguments,
@@ -76,7 +99,7 @@ async fn choose_members<'c>(
     cluster: &'c Cluster,
 ) -> Result<Vec<&'c Member>, Stop> {
     let select = |names: &[String]| select(scope, cluster, names, RoleFilter::Replica, "replica");
-    match (named.is_empty(), arguments.force) {
+    match (named.is_empty(), arguments.force || arguments.abort) {
         (false, _) => select(named),
         (true, true) => Ok(Vec::new()),
         (true, false) => {
@@ -131,69 +154,15 @@ fn is_busy(response: &Response) -> bool {
     response.body.trim_end().ends_with(" already in progress")
 }
 
-/// Waits until all members are reinitialized. An unresponsive member is polled again, because it
-/// may be restarting.
-async fn wait(
-    session: &Session<'_>,
-    mut members: Vec<&Member>,
-    timeout_s: u64,
-) -> Result<Verdict, Stop> {
-    session.console.print(format!(
-        "Waiting for reinitialize to complete on: {}",
-        names(&members)
-    ))?;
-    let until = pgherd_clock::boottime() + Duration::from_secs(timeout_s);
-    let mut shown_percent = BTreeMap::new();
-    while !members.is_empty() {
-        if pgherd_clock::left_until(until).is_zero() {
-            session.console.print(format!(
-                "Failed: reinitialize is still in progress after {timeout_s} s on: {}",
-                names(&members)
-            ))?;
-            return Ok(Verdict::Refused);
+async fn abort_member(session: &Session<'_>, member: &Member) -> Result<Verdict, Stop> {
+    let action = format!("abort reinitialize for member {}", member.name);
+    let request = Request::new(Method::DELETE, "/reinitialize", RESPONSE_TIMEOUT);
+    match session.rest.call_verified(member, request).await {
+        Ok(response) if response.status == 200 => Ok(Verdict::Done),
+        Ok(response) => {
+            let line = format!("Failed: {action}, {}", response.summary());
+            session.console.print(line).map(|()| Verdict::Refused)
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let mut remaining = Vec::new();
-        for member in members {
-            let status = status(session, member).await;
-            // One line per percent limits the output of a clone that takes hours.
-            if let Some(progress) = status.as_ref().and_then(progress)
-                && shown_percent.insert(&member.name, progress.percent())
-                    != Some(progress.percent())
-            {
-                session
-                    .console
-                    .print(format!("{}: {progress}", member.name))?;
-            }
-            if status.as_ref().is_none_or(is_reinitializing) {
-                remaining.push(member);
-            } else {
-                session
-                    .console
-                    .print(format!("Reinitialize is completed on: {}", member.name))?;
-            }
-        }
-        members = remaining;
+        Err(cause) => session.print_request_error(&action, &cause),
     }
-    Ok(Verdict::Done)
-}
-
-/// `None` if the member is unresponsive.
-async fn status(session: &Session<'_>, member: &Member) -> Option<Status> {
-    let request = Request::new(Method::GET, "/patroni", RESPONSE_TIMEOUT);
-    let response = session.rest.call(member, request).await.ok()?;
-    serde_json::from_str(&response.body).ok()
-}
-
-/// pgherd members report a pending reinitialization even before they stop the old server.
-fn is_reinitializing(status: &Status) -> bool {
-    status.state.as_str() == Some("creating replica")
-        || status
-            .pgherd
-            .get()
-            .is_some_and(|own| own.awaits_reinitialization)
-}
-
-fn progress(status: &Status) -> Option<CopyProgress> {
-    status.pgherd.get()?.progress
 }

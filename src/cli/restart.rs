@@ -116,8 +116,8 @@ pub async fn restart(session: &Session<'_>, arguments: &RestartArguments) -> Out
             verdict = verdict.max(flush_restart(session, member).await?);
         }
         let body = body(arguments, member, at.as_ref(), &version);
-        let result =
-            restart_member(session, scope, member, body, timeout(&cluster, arguments)).await?;
+        let (limit, others) = (timeout(&cluster, arguments), remaining.as_slice());
+        let result = restart_member(session, scope, member, body, limit, others).await?;
         verdict = verdict.max(result.verdict);
         if !result.is_running && remaining.len() > 0 {
             let others = names(&remaining.collect::<Vec<_>>());
@@ -218,12 +218,14 @@ fn seconds(text: &str) -> Option<u64> {
     text.parse().ok()
 }
 
+/// `others` are the members that the command would restart afterwards.
 async fn restart_member(
     session: &Session<'_>,
     scope: &str,
     member: &Member,
     body: RestartRequest,
     timeout: Duration,
+    others: &[&Member],
 ) -> Result<RestartResult, Stop> {
     let name = &member.name;
     let pending = body.restart_pending && body.postgres_version.is_none();
@@ -234,7 +236,14 @@ async fn restart_member(
         timeout: long_request::HTTP_TIMEOUT,
     };
     let call = session.rest.call_verified(member, request);
-    let response = match long_request::await_response(session, scope, name, timeout, call).await {
+    let skipped = (!others.is_empty()).then(|| format!("; not restarted: {}", names(others)));
+    let unfinished = err!(
+        "the restart of {name} continues if it has accepted the request{}",
+        skipped.unwrap_or_default(),
+        hint = "follow it with pgherd list {scope}; until PostgreSQL shuts down, pgherd flush {scope} {name} restart can cancel it"
+    );
+    let response = long_request::await_response(session, scope, name, timeout, unfinished, call);
+    let response = match response.await {
         Ok(response) => response,
         Err(cause) => {
             let is_running = matches!(cause, RequestError::NotSent(_));

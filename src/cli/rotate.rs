@@ -51,7 +51,7 @@ pub async fn rotate(session: &Session<'_>, arguments: &RotateArguments) -> Outco
         ),
         false => (
             "begin",
-            "Replace the store's secret, and the passwords of the REST API, the superuser and replication?",
+            "Replace the store's secret, and the passwords of the REST API, the superuser and replication? All join tokens become invalid.",
         ),
     };
     let is_same = |it: &Rotation| (it.phase >= RotationPhase::Confirming) == arguments.confirm;

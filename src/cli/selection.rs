@@ -52,7 +52,8 @@ pub fn select<'c>(
     }
     let is_member = |name: &String| cluster.members.keys().any(|member| member.as_str() == name);
     if let Some(unknown) = names.iter().find(|name| !is_member(name)) {
-        bail!("{unknown} is not a member of cluster");
+        let text = err!("{unknown} is not a member of cluster");
+        return Err(text.with_hints(cluster.suggest_member(unknown)).into());
     }
     let is_named = |member: &&Member| {
         names.is_empty() || names.iter().any(|name| name == member.name.as_str())

@@ -13,7 +13,7 @@ use pgherd_dynamic_config::DynamicConfig;
 use pgherd_node_config::store::Store;
 use pgherd_node_config::{ClientSettings, NodeSettings, Source};
 use pgherd_types::{
-    Cluster, DcsError, Error, Member, MemberName, Result, Settings, SyncMode, bail, err,
+    Cluster, DcsError, Error, Member, MemberName, Result, Settings, SyncMode, bail, err, suggestion,
 };
 use serde_json::Value;
 use std::collections::HashMap;
@@ -312,14 +312,16 @@ impl<'a> Session<'a> {
             return Some(err!("{error}", hint = "check its name and the namespace"));
         };
         let own = self.read_cluster(configured).await;
-        let is_member = own.is_ok_and(|own| own.members.contains_key(&MemberName::from(scope)));
+        let members = own.map(|own| own.members).unwrap_or_default();
+        let is_member = members.contains_key(&MemberName::from(scope));
         Some(match is_member {
             true => err!(
                 "{error}",
                 hint = "{scope} is a member of cluster {configured}, and the cluster name must be \
                         the first argument"
             ),
-            false => err!("{error}", hint = "the configured cluster is {configured}"),
+            false => err!("{error}", hint = "the configured cluster is {configured}")
+                .with_hints(suggestion(scope, members.keys().map(MemberName::as_str))),
         })
     }
 

@@ -3,6 +3,7 @@
 //! its new role.
 
 use super::console::{Outcome, Stop, Verdict};
+use super::progress::{Progress, members_work};
 use super::session::{Session, settings_of};
 use clap::Args;
 use pgherd_api_client::printable;
@@ -169,6 +170,12 @@ impl Change {
     /// left the cluster.
     async fn wait(&self, session: &Session<'_>, scope: &str, old: Option<&MemberName>) -> Outcome {
         let mut timer = ProgressTimer::start(MembersWork::default(), boottime());
+        let mut progress = Progress::begin(session.console);
+        session.console.set_unfinished(err!(
+            "the configuration has been changed, and the members continue to {} the cluster",
+            self.action,
+            hint = "follow it with pgherd list {scope}"
+        ));
         loop {
             let cluster = session.cluster(scope).await?;
             if self.is_done(&cluster, old) {
@@ -177,7 +184,11 @@ impl Change {
                     .print(format!("{scope} cluster is successfully {}d", self.action))?;
                 return Ok(Verdict::Done);
             }
-            session.console.print(status(&cluster, old))?;
+            let state = status(&cluster, old);
+            if progress.enters(state.clone()) {
+                session.console.print(&state)?;
+            }
+            progress.remind(state + &members_work(&cluster));
             timer.observe(cluster.members_work(), boottime());
             if timer.is_stalled(ROLE_CHANGE_TIMEOUT, boottime()) {
                 let seconds = ROLE_CHANGE_TIMEOUT.as_secs();

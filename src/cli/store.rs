@@ -8,11 +8,12 @@ mod status;
 
 use super::client::ClusterArguments;
 use super::console::{Console, Outcome, Stop, Verdict};
+use super::progress::Progress;
 use super::session::{Connection, Session};
 use clap::{Args, Subcommand};
 use pgherd_managed_store::{Access, Agent, Agents, Command, RequestError, Response, Secret};
 use pgherd_messages::store_manager::StoreStatus;
-use pgherd_types::{Result, ResultExt, bail};
+use pgherd_types::{Result, ResultExt, bail, err};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -85,6 +86,10 @@ pub async fn query_status(session: &Session<'_>) -> Result<(String, StoreStatus)
 /// Waits until no responding agent counts this machine as a member of the store.
 pub async fn await_removal(session: &Session<'_>, name: &str) -> Result<(), Stop> {
     let store = Store::open(session)?;
+    session.console.set_unfinished(err!(
+        "{name} is removed, and the store continues to remove its vote",
+        hint = "follow it with pgherd store status"
+    ));
     let is_gone = |it: &Response| it.status.members.iter().all(|member| member.name != name);
     for (agent, _) in store
         .survey()
@@ -165,8 +170,9 @@ impl<'a> Store<'a> {
         condition: impl Fn(&Response) -> bool,
     ) -> Result<Response> {
         let deadline = pgherd_clock::boottime() + timeout;
+        let progress = Progress::<()>::begin(self.console);
         loop {
-            let cause = match self.agents.query(agent).await {
+            let cause: String = match self.agents.query(agent).await {
                 Ok(response) if condition(&response) => return Ok(response),
                 Ok(response) => {
                     let problems = response.status.problems.iter();
@@ -177,6 +183,8 @@ impl<'a> Store<'a> {
             if pgherd_clock::boottime() >= deadline {
                 bail!("timed out after {} s{cause}", timeout.as_secs());
             }
+            let state = cause.replace("\n  ", "; ");
+            progress.remind(format!("the store on {}{state}", agent.name));
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -194,6 +202,10 @@ impl Survey {
 async fn remove(store: &Store<'_>, arguments: &RemoveArguments) -> Outcome {
     let (survey, member) = (store.survey().await?, &arguments.member);
     let command = Command::Remove(member.clone());
+    store.console.set_unfinished(err!(
+        "{member} may have been removed from the store",
+        hint = "see pgherd store status"
+    ));
     let removed = store.agents.command(&survey.best().0, command).await;
     removed.with_context(|| format!("could not remove {member}"))?;
     store

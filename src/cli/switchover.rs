@@ -13,7 +13,7 @@ use pgherd_api::requests::LeaderChangeRequest;
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request, RequestError, Response, printable};
 use pgherd_types::{
     Cluster, DcsError, DcsWrite, Error, FailoverKey, Member, MemberName, Revision, RevisionGuard,
-    Role, SyncName, bail, err,
+    Role, SyncName, bail, err, suggestion,
 };
 use serde_json::json;
 use std::time::Duration;
@@ -179,7 +179,8 @@ impl Plan<'_> {
             }
         };
         if named != leader.as_str() {
-            bail!("Member {named} is not the leader of cluster {}", self.scope);
+            let text = err!("Member {named} is not the leader of cluster {}", self.scope);
+            return Err(text.with_hints(self.cluster.suggest_member(&named)).into());
         }
         self.leader = Some(leader);
         Ok(())
@@ -195,7 +196,9 @@ impl Plan<'_> {
                 Err(err!("--candidate and --site are mutually exclusive options").into())
             }
             Some(site) if self.cluster.members_in(site).next().is_none() => {
-                Err(err!("Site {site} does not exist in cluster {}", self.scope).into())
+                let sites = self.cluster.members.values().flat_map(|it| &it.doc.site);
+                let text = err!("Site {site} does not exist in cluster {}", self.scope);
+                Err(text.with_hints(suggestion(site, sites)).into())
             }
             _ => {
                 self.site = site.cloned();
@@ -262,7 +265,7 @@ impl Plan<'_> {
         if !candidates.contains(&named) {
             let text =
                 err!("Member {named} does not exist in cluster {scope} or is tagged as nofailover");
-            return Err(Stop::Error(text));
+            return Err(text.with_hints(self.cluster.suggest_member(&named)).into());
         }
         self.candidate = Some(MemberName(named));
         Ok(())
@@ -387,7 +390,13 @@ impl Plan<'_> {
         };
         let (session, limit) = (self.session, wait + RESPONSE_GRACE);
         let call = session.rest.call(member, request);
-        long_request::await_response(session, &self.scope, &member.name, limit, call).await
+        let (scope, name) = (&self.scope, &member.name);
+        let unfinished = err!(
+            "the {} continues if {name} has accepted the request",
+            self.action,
+            hint = "follow it with pgherd list {scope}; until the primary shuts down, pgherd flush {scope} switchover can cancel it"
+        );
+        long_request::await_response(session, scope, name, limit, unfinished, call).await
     }
 
     /// Prints the response and, on success, the member table.

@@ -1,6 +1,7 @@
 """`pgherd rotate` under writes."""
 
 import shutil
+import signal
 import subprocess
 from collections.abc import Iterator
 from dataclasses import replace
@@ -17,6 +18,7 @@ from harness.init_cluster import InitCluster
 from harness.managed_store import tls_context
 from harness.network import Network
 from harness.node import Node
+from harness.processes import unprivileged
 from harness.products import Product
 from harness.wait import wait_until
 
@@ -34,6 +36,15 @@ class RotatingCluster(InitCluster):
         result = self.cli(*arguments, timeout=300)
         assert result.returncode == 0, result.stdout + result.stderr
         return result.stdout
+
+    def interrupt(self, *arguments: str) -> str:
+        """Presses Ctrl-C after the first line of output, and returns standard error."""
+        node = self.nodes[0]
+        command = unprivileged([*self.cli_command(node), "-c", node.config_file, *arguments])
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, cwd=self.home) as process:
+            assert process.stdout and process.stdout.readline(), process.communicate(timeout=60)
+            process.send_signal(signal.SIGINT)
+            return process.communicate(timeout=60)[1]
 
     def dsn(self, *options: str) -> str:
         (self.home / "ca.crt").write_text(self.run("tls", "ca"))
@@ -74,7 +85,11 @@ def test_no_write_fails_and_no_old_secret_works(cluster: RotatingCluster, pgherd
     old_ca, old_file, old_identity = (
         shutil.copyfile(it, cluster.home / f"old-{it.name}") for it in (cluster.home / "ca.crt", primary.config_file, primary.store_dir / "member.pem")
     )
+    assert f"did you mean {witness.name}?" in cluster.cli("join-token", witness.name.upper()).stderr
+    cluster.run("join-token", f"unused={primary.address}:8999", "--voter")
+    wait_until("the status lists the token", lambda: "unused has a join token" in cluster.cli("status").stdout, interval=0.5)
     with Writer(Target("application", dsn), pacing=Pacing(after_success=0.02)) as writer:
+        assert "the rotation continues" in cluster.interrupt("rotate", "--force")
         assert "rotate --confirm" in cluster.run("rotate", "--force")
         assert query_value(make_conninfo(dsn, sslrootcert=str(old_ca)), "SELECT true")
         prepared = cluster.dsn("--next")

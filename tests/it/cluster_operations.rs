@@ -1,5 +1,5 @@
-//! Rolling restarts, and the check of a major upgrade. `make test SUITE=upgrade` runs real upgrades,
-//! which need a second version of PostgreSQL.
+//! Rolling restarts, member changes, and the check of a major upgrade. `make test SUITE=upgrade`
+//! runs real upgrades, which need a second version of PostgreSQL.
 
 use crate::support::*;
 
@@ -30,6 +30,37 @@ fn a_rolling_restart_replaces_every_postmaster_and_switches_over() {
     );
     cluster.await_acks(&writer, 20);
     assert_nothing_lost(&cluster, successor, &writer.stop());
+}
+
+#[test]
+fn a_removal_checks_the_name_and_continues_after_ctrl_c() {
+    let mut cluster = Cluster::start(2, options_with(60, 2, 10));
+    let primary = cluster.await_complete();
+    let replica = &cluster.nodes[1 - primary];
+    let remove = |name| ["member", "remove", name, "--force", "--allow-degraded"];
+    let records = || cluster.keys().get("member_records").map(|it| it.json());
+    let mistyped = replica.name.to_uppercase();
+    let refusal = cluster.try_run(primary, &remove(&mistyped)).unwrap_err();
+    assert!(
+        refusal.contains(&format!("did you mean {}?", replica.name)),
+        "{refusal}"
+    );
+    assert_eq!(records(), None);
+
+    // The removal waits for the member to give up its roles.
+    replica.freeze();
+    let arguments = remove(&replica.name);
+    let output =
+        RunningCommand::start(&cluster.nodes[primary], &arguments, "releasing").interrupt();
+    assert!(
+        output.contains("continues") && output.contains("pgherd member undrain"),
+        "{output}"
+    );
+    assert!(!output.contains("Aborted"), "{output}");
+    replica.thaw();
+    eventually(PATIENCE, "the member is removed", || {
+        (records()?[&replica.name]["state"] == "removed").then_some(())
+    });
 }
 
 #[test]

@@ -208,6 +208,72 @@ fn reinitialize_replaces_the_data_directory_of_a_replica_but_not_of_the_leader()
 }
 
 #[test]
+fn requests_survive_an_agent_restart_unless_they_are_aborted_or_stale() {
+    let mut cluster = Cluster::prepare(2, options());
+    let hold = hold_program(&cluster.nodes[1], "pg_basebackup");
+    std::fs::remove_file(&hold).unwrap();
+    cluster.nodes[0].start();
+    cluster.await_primary();
+    cluster.nodes[1].start();
+    cluster.await_complete();
+    let data_dir = cluster.nodes[1].data_dir();
+    let directory = || std::fs::metadata(&data_dir).expect("data").ino();
+    let begin = |cluster: &Cluster| {
+        cluster.nodes[1].write_file("hold", "");
+        let arguments = ["reinit", "test", "pg2", "--force", "--wait"];
+        let command = RunningCommand::start(&cluster.nodes[0], &arguments, "Waiting for");
+        eventually(PATIENCE, "the clone runs", || {
+            (cluster.nodes[1].status()["state"] == "creating replica").then_some(())
+        });
+        command
+    };
+
+    let (before, command) = (directory(), begin(&cluster));
+    cluster.nodes[1].kill_agent();
+    std::fs::remove_file(&hold).unwrap();
+    cluster.nodes[1].start();
+    let output = command.finish().unwrap();
+    assert_ne!(directory(), before, "{output}");
+    cluster.await_complete();
+
+    let (before, output) = (directory(), begin(&cluster).interrupt());
+    assert!(
+        output.contains("pgherd reinit test pg2 --abort"),
+        "{output}"
+    );
+    cluster.run(0, &["reinit", "test", "pg2", "--abort"]);
+    std::fs::remove_file(&hold).unwrap();
+    cluster.await_complete();
+    let later = ["--scheduled", "2093-01-01T12:00+01:00"];
+    cluster.run(
+        0,
+        &["restart", "test", "pg2", "--force", later[0], later[1]],
+    );
+    eventually(PATIENCE, "the scheduled restart is recorded", || {
+        let record = data_dir
+            .with_extension("pgherd")
+            .join("scheduled_restart.json");
+        record.exists().then_some(())
+    });
+    cluster.nodes[1].kill_agent();
+    cluster.nodes[1].start();
+    let status = eventually(PATIENCE, "the restart is scheduled again", || {
+        Some(cluster.nodes[1].status()).filter(|it| it["scheduled_restart"].is_object())
+    });
+    assert_eq!(status["pgherd"]["reinitialization"]["result"], "canceled");
+    cluster.await_complete();
+
+    let command = begin(&cluster);
+    cluster.nodes[1].kill_agent();
+    cluster.nodes[0].kill_node();
+    std::fs::remove_file(&hold).unwrap();
+    cluster.nodes[1].start();
+    let output = command.finish().unwrap_err();
+    assert!(output.contains("was canceled"), "{output}");
+    assert_eq!((cluster.await_primary(), directory()), (1, before));
+}
+
+#[test]
 fn a_restart_is_refused_if_the_data_exceeds_a_new_limit() {
     let mut cluster = cluster(1);
     let parameters = |values: Value| json!({"postgresql": {"parameters": values}});

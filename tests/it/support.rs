@@ -1,6 +1,7 @@
 //! Helpers shared by the integration tests.
 
 mod leader_change;
+mod running_command;
 
 pub use leader_change::{
     await_candidate, check_candidate, fail_over, is_excluded_by_tag, switch_over,
@@ -14,6 +15,7 @@ use pgherd_testkit::node::Node;
 use pgherd_testkit::postgres::{replace_program, server_programs};
 use pgherd_testkit::process::await_stopped;
 use pgherd_testkit::writer::{Ack, Writer};
+pub use running_command::RunningCommand;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};

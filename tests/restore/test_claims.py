@@ -2,6 +2,7 @@
 
 import shutil
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -146,6 +147,21 @@ def test_verify_removes_the_copy_of_a_killed_run(single: BackupCluster) -> None:
     assert (scratch / "data").exists()
     single.run(*arguments)
     assert not list(scratch.iterdir())
+
+
+@pytest.mark.smoke
+def test_the_command_repeats_its_backup_after_a_power_loss(single: BackupCluster) -> None:
+    (node,) = single.nodes
+    count = len(node.full_backups())
+    node.binaries.hold("backup")
+    with ThreadPoolExecutor() as pool:
+        command = pool.submit(single.run, "backup", "--full")
+        node.binaries.wait_until_held("backup")
+        node.kill()
+        node.binaries.release("backup")
+        node.start()
+        assert "requesting the backup again" in command.result()
+    assert len(node.full_backups()) > count
 
 
 def test_wal_that_was_expired_on_purpose_is_no_gap(scratch_dir: Path, pgherd: Product) -> None:

@@ -161,6 +161,8 @@ def test_an_interrupted_reinit_leaves_nothing_on_the_wal_volume(pair: UpgradeClu
         wait_until("the clone receives WAL", lambda: [*wal.glob(".pgherd*/0*")])
         standby.kill_agent()
         standby.start()
+        wait_until("the new agent responds", lambda: standby.rest.get("/patroni").json()["pgherd"].get("reinitialization"))
+        pair.run("reinit", pair.scope, standby.name, "--abort")
         pair.wait_settled(OLD)
         assert not [*wal.glob(".pgherd*")]
 

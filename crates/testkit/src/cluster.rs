@@ -382,7 +382,7 @@ log:
     }
 
     /// Runs `pgherd` with the node's configuration and returns its standard output. The command
-    /// must succeed, and print nothing but the progress of a shutdown to standard error.
+    /// must succeed, and print nothing but its progress to standard error.
     pub fn run(&self, node: usize, arguments: &[&str]) -> String {
         self.try_run(node, arguments)
             .unwrap_or_else(|cause| panic!("pgherd {arguments:?}: {cause}"))
@@ -396,16 +396,18 @@ log:
         let output = command.output().expect("run pgherd");
         let printed = String::from_utf8_lossy(&output.stdout).into_owned();
         let errors = String::from_utf8_lossy(&output.stderr);
-        match output.status.success() && errors.lines().all(is_shutdown_progress) {
+        match output.status.success() && errors.lines().all(is_progress) {
             true => Ok(printed),
             false => Err(format!("{}: {errors}{printed}", output.status)),
         }
     }
 }
 
-/// A command prints these lines if a shutdown or its checkpoint takes more than a second.
-fn is_shutdown_progress(line: &str) -> bool {
-    line.contains(": PostgreSQL has been shutting down for ")
+/// A command prints these lines if a wait is long, or if a shutdown or its checkpoint takes more
+/// than a second.
+fn is_progress(line: &str) -> bool {
+    line.starts_with("Still waiting after ")
+        || line.contains(": PostgreSQL has been shutting down for ")
         || line.contains(": writing buffers and sending WAL before the shutdown: ")
 }
 

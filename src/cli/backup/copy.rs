@@ -1,7 +1,8 @@
 //! `backup verify` and `restore --into`, which recover a copy on this machine.
 
-use super::{leader, request};
+use super::{POLL_INTERVAL, leader, request};
 use crate::cli::console::{Outcome, Stop, Verdict};
+use crate::cli::progress::Progress;
 use crate::cli::session::Session;
 use pgherd_agent::wire::postgres_options;
 use pgherd_api::requests::BackupRequestKind;
@@ -199,8 +200,19 @@ async fn recover<T: Send + 'static>(
         drop(done.send(result));
     });
     let _work = Work(control, Some(thread));
-    while let Some(line) = lines.recv().await {
-        session.console.print(printable(&line))?;
+    let (progress, mut step) = (
+        Progress::<()>::begin(session.console),
+        "the recovery".to_owned(),
+    );
+    loop {
+        match tokio::time::timeout(POLL_INTERVAL, lines.recv()).await {
+            Ok(Some(line)) => {
+                session.console.print(printable(&line))?;
+                step = line;
+            }
+            Ok(None) => break,
+            Err(_) => progress.remind(&step),
+        }
     }
     let result = result
         .await

@@ -9,7 +9,7 @@ use pgherd_dynamic_config::DynamicConfig;
 use pgherd_node_config::NodeSettings;
 use pgherd_postgres::server::control_data;
 use pgherd_postgres::{admits_member, cached_dynamic};
-use pgherd_types::{Cluster, Error, RecordedState, Result, ResultExt, bail, err};
+use pgherd_types::{Cluster, Error, RecordedState, Result, ResultExt, bail, err, suggestion};
 use serde_json::{Map, Value, json};
 use std::path::Path;
 
@@ -107,14 +107,18 @@ impl<'a> SourceCluster<'a> {
     /// Parses `NAME[=HOST]`. A known machine must keep both its name and its address.
     pub fn identify(&self, text: &str) -> Result<Machine> {
         let new = Machine::parse(text).with_context(|| format!("invalid machine {text}"))?;
-        match self
-            .machines()
-            .into_iter()
-            .find(|it| *it == new || it.name == text)
-        {
-            Some(known) => Ok(known),
-            None => self.require_unused(&new).map(|()| new),
+        let machines = self.machines();
+        if let Some(known) = machines.iter().find(|it| **it == new || it.name == text) {
+            return Ok(known.clone());
         }
+        // A name alone is a typo, unless this cluster's names are host names.
+        let names_are_hosts = machines.is_empty() || machines.iter().any(|it| it.name == it.host);
+        if !text.contains('=') && !names_are_hosts {
+            return Err(err!("the cluster has no machine {text}")
+                .with_hints(suggestion(text, machines.iter().map(|it| &it.name)))
+                .with_hint(format!("a new machine needs its address, as {text}=HOST")));
+        }
+        self.require_unused(&new).map(|()| new)
     }
 
     pub fn require_unused(&self, new: &Machine) -> Result<()> {

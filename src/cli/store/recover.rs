@@ -261,6 +261,10 @@ async fn found(store: &Store<'_>, founder: &Agent, keys: KeyCopy) -> Result<Resp
             source = cause
         ))
     };
+    store.console.set_unfinished(err!(
+        "the recovery continues if {name} has accepted the request",
+        hint = "follow it with pgherd store status"
+    ));
     let accepted = store.agents.command(founder, Command::Recover(keys)).await;
     let old_generation = accepted.map_err(failed)?.report.record.generation;
     store.console.print(format!(

@@ -5,7 +5,7 @@ use crate::cli::console::{Outcome, Verdict};
 use clap::Args;
 use pgherd_managed_store::{Agent, Command, Response};
 use pgherd_messages::store_manager::MemberStatus;
-use pgherd_types::{Result, ResultExt, bail};
+use pgherd_types::{Result, ResultExt, bail, err, suggestion};
 use std::time::Duration;
 
 const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -21,7 +21,10 @@ pub(super) async fn restart(store: &Store<'_>, arguments: &RestartArguments) -> 
     let (mut agents, named) = (store.access.listed(), &arguments.members);
     let is_listed = |name: &String| agents.iter().any(|agent| agent.name == *name);
     if let Some(name) = named.iter().find(|name| !is_listed(name)) {
-        bail!("{name} is not in store.members");
+        let hint = suggestion(name, agents.iter().map(|it| &it.name));
+        return Err(err!("{name} is not in store.members")
+            .with_hints(hint)
+            .into());
     }
     agents.retain(|agent| named.is_empty() || named.contains(&agent.name));
     let survey = store.survey().await?;
@@ -36,6 +39,10 @@ pub(super) async fn restart(store: &Store<'_>, arguments: &RestartArguments) -> 
     agents.sort_by_key(|agent| Some(&agent.name) == leader);
     for agent in &agents {
         let name = &agent.name;
+        store.console.set_unfinished(err!(
+            "the restart of etcd on {name} continues; no further member is restarted",
+            hint = "follow it with pgherd store status"
+        ));
         let version = restart_one(store, agent).await;
         let version = version.with_context(|| format!("could not restart etcd on {name}"))?;
         store

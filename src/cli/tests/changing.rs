@@ -462,14 +462,46 @@ fn reinit_waits_for_completion() {
 }
 
 #[test]
-fn reinit_shows_the_progress_while_it_waits() {
+fn reinit_shows_the_progress_once_and_reports_the_result() {
     let stage = Stage::new(&["a", "b"]);
-    let status = r#"{"state": "running", "pgherd": {"progress":
-        {"operation": "clone", "done_bytes": 1048576, "total_bytes": 4194304, "eta_s": 9}}}"#;
-    stage.members["b"].respond_with("GET /patroni", 200, status);
-    let output = stage.run_as("pgherd", &["reinit", "test", "b", "--force", "--wait"], "");
+    let wait = |status: &str| {
+        stage.members["b"].respond_with("GET /patroni", 200, status);
+        let arguments = ["reinit", "test", "b", "--force", "--wait", "--timeout", "2"];
+        stage.run_as("pgherd", &arguments, "")
+    };
+    let output = wait(
+        r#"{"state": "running", "pgherd": {"reinitialization": {"result": "running"}, "progress":
+        {"operation": "clone", "done_bytes": 1048576, "total_bytes": 4194304, "eta_s": 9}}}"#,
+    );
     let line = "b: cloning, 1.0 MB of 4.0 MB (25%), about 9 s remaining\n";
-    assert!(output.out.contains(line), "{}", output.out);
+    let count = output.out.matches(line).count();
+    assert_eq!((output.code, count), (1, 1), "{}", output.out);
+    let output = wait(
+        r#"{"state": "running", "pgherd": {"reinitialization": {"result": "canceled", "error": "why"}}}"#,
+    );
+    assert!(
+        output.code == 1 && output.out.ends_with("canceled: why\n"),
+        "{output:?}"
+    );
+}
+
+#[test]
+fn a_mistyped_member_name_gets_a_suggestion_and_no_request() {
+    let stage = Stage::new(&["pg1", "pg2"]);
+    for arguments in [
+        &["reinit", "test", "PG2", "--force"][..],
+        &["restart", "pg-2", "--force"],
+        &["switchover", "--candidate", "pg22", "--force"],
+    ] {
+        let output = stage.run_as("pgherd", arguments, "");
+        assert!(output.err.ends_with("did you mean pg2?\n"), "{output:?}");
+    }
+    assert!(
+        stage
+            .members
+            .values()
+            .all(|it| it.take_requests().is_empty())
+    );
 }
 
 #[test]
