@@ -50,7 +50,8 @@ impl Coordinator {
             .postgres()
             .is_some_and(|it| it.running().is_some())
         {
-            self.slot_log.notes(&status.slot_notes, &status.safe_slots);
+            self.slot_log
+                .notes(&status.slot_notes, status.safe_slot_copies());
         }
         self.fence.published(&status);
         self.status.store(status.clone());

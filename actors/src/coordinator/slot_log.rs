@@ -24,7 +24,7 @@ pub(super) struct SlotLog {
 
 impl SlotLog {
     /// Logs new notes and newly safe slots.
-    pub fn notes(&mut self, notes: &[SlotNote], safe: &BTreeSet<String>) {
+    pub fn notes(&mut self, notes: &[SlotNote], safe: BTreeSet<String>) {
         let now: BTreeSet<(String, &'static str)> = notes
             .iter()
             .map(|note| (note.slot.clone(), note.state))
@@ -51,7 +51,7 @@ impl SlotLog {
         for slot in safe.difference(&self.safe) {
             log::info!("Logical slot {slot} is safe to be used after a failover");
         }
-        (self.notes, self.safe) = (now, safe.clone());
+        (self.notes, self.safe) = (now, safe);
     }
 }
 

@@ -133,6 +133,15 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
+    /// The logical slots of a standby that are safe to use after its promotion. That a slot exists
+    /// on the primary shows nothing about a failover.
+    pub fn safe_slot_copies(&self) -> BTreeSet<String> {
+        match self.running() {
+            Some(server) if !server.in_recovery => BTreeSet::new(),
+            _ => self.safe_slots.clone(),
+        }
+    }
+
     pub fn running(&self) -> Option<&crate::RunningServer> {
         self.postgres.as_ref()?.running()
     }

@@ -125,3 +125,25 @@ fn a_consumer_misses_nothing_although_a_transaction_was_open_where_decoding_begi
         "what was committed before the switchover"
     );
 }
+
+#[test]
+fn a_slot_whose_creation_fails_is_never_called_safe() {
+    let mut cluster = prepared(1);
+    cluster.nodes[0].start();
+    let node = &cluster.nodes[cluster.await_primary()];
+    node.sql("CREATE TABLE others (n int)");
+    let open = Open::begin(&cluster, 0, "blocker");
+    configure(&cluster, json!({"slots": {"cdc": logical()}}));
+    let status = eventually(PATIENCE, "the agent sees the unfinished slot", || {
+        Some(node.status()).filter(|it| it["pgherd"]["slots"]["cdc"]["type"] == "logical")
+    });
+    assert_eq!(status["pgherd"]["safe_slots"], json!([]));
+    node.sql("SELECT pg_cancel_backend(active_pid) FROM pg_replication_slots");
+    open.commit();
+    eventually(PATIENCE, "the next attempt creates the slot", || {
+        (node.status()["pgherd"]["safe_slots"] == json!(["cdc"])).then_some(())
+    });
+    // A slot on the primary shows nothing about a failover.
+    assert_eq!(node.events_since(0, "slot.safe"), []);
+    assert_eq!(node.logged_since(0, "is safe to be used"), None);
+}

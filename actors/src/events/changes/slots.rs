@@ -47,8 +47,9 @@ pub fn notes(status: &NodeStatus, phases: &mut Phases, happened: &mut Vec<Happen
         ));
     }
     phases.slot_notes = now;
-    for slot in status.safe_slots.difference(&phases.safe_slots) {
+    let safe = status.safe_slot_copies();
+    for slot in safe.difference(&phases.safe_slots) {
         happened.push(Happening::new("slot.safe", json!({"slot": slot})));
     }
-    phases.safe_slots.clone_from(&status.safe_slots);
+    phases.safe_slots = safe;
 }

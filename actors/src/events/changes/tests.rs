@@ -317,7 +317,7 @@ fn the_server_and_its_slots() {
 fn slot_notes_appear_and_clear_but_survive_a_restart() {
     let noted =
         |ms, notes: &'static [(&'static str, &'static str)], safe: &'static [&'static str]| {
-            let mut status = with_server(ms, |_| {});
+            let mut status = with_server(ms, |server| server.in_recovery = true);
             let note = |(slot, state): &(&'static str, &'static str)| SlotNote {
                 slot: (*slot).to_owned(),
                 state,

@@ -234,6 +234,8 @@ pub fn safe(view: &View, now: Instant) -> BTreeSet<String> {
         false => running
             .slots
             .iter()
+            // A slot is visible without a position while it is being created, which can still fail.
+            .filter(|slot| slot.confirmed.is_some())
             .any(|slot| slot.name == **name && slot.decodes(decoding) && !slot.lost),
     };
     logical(&wants)
