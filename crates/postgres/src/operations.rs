@@ -32,6 +32,7 @@ mod shutdown_timer;
 pub(crate) mod single_user;
 pub(crate) mod source_files;
 pub mod start;
+mod start_failure;
 pub(crate) mod stop;
 pub(crate) mod stop_receiving;
 pub(crate) mod timeline_gaps;

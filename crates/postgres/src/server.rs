@@ -29,6 +29,7 @@ pub mod programs;
 pub(crate) mod redaction;
 pub mod scripts;
 pub(crate) mod server_binary;
+pub(crate) mod server_log;
 pub mod session;
 pub mod session_defaults;
 pub(crate) mod settings_mark;

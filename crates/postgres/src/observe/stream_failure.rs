@@ -9,14 +9,13 @@ use crate::config_files::recovery_section::kept_upstream;
 use crate::server::Postgres;
 use crate::server::control_data::has_signal_file;
 use crate::server::findings::{StreamFailure, StreamFailureState};
+use crate::server::server_log::{LogPosition, Message};
 use crate::sql::replication;
 use pgherd_log_once::LogOnce;
 use pgherd_process::task::spawn_blocking;
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Error, ResultExt, RunningServer, StartTrouble, are_same_hosts, err};
-use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::fs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_postgres::error::SqlState;
@@ -33,11 +32,18 @@ const UPSTREAM_PROBE_DELAY: Duration = Duration::from_secs(10);
 const UPSTREAM_PROBE_INTERVAL: Duration = Duration::from_secs(15);
 /// pgherd searches only this much of the end of the log.
 const LOG_BYTES: u64 = 64 << 10;
-/// Longer messages are truncated.
-const MESSAGE_CHARS_MAX: usize = 400;
 
-/// Fragments of the messages that a WAL receiver logs before it exits with an error.
-const PROBLEMS: [&str; 11] = [
+/// Fragments of the messages with which a WAL receiver exits, or with which recovery rejects the
+/// upstream's timeline.
+const PROBLEMS: [&str; 19] = [
+    FORKED,
+    "is not a child of database system timeline",
+    "invalid connection string syntax",
+    "libpqwalreceiver",
+    "could not create replication slot",
+    "could not write to log segment",
+    "could not write to WAL segment",
+    "pg_wal/xlogtemp",
     "could not connect to the primary server",
     "could not start WAL streaming",
     "could not receive data from WAL stream",
@@ -60,6 +66,7 @@ const RESTART_MESSAGES: [&str; 7] = [
     TERMINATED,
     "replication slot \"",
 ];
+const FORKED: &str = "forked off current database system timeline";
 const TERMINATED: &str = "due to administrator command";
 const PASSWORD_HINT: &str =
     "the password of the role must match postgresql.authentication.replication";
@@ -249,11 +256,10 @@ impl StreamFailure {
     /// Called when the standby streams or is started. Errors that are in the log until now do not
     /// explain the next interruption.
     pub(crate) fn reset(&self, server: &Postgres) {
-        let log = server_log(server);
-        let length = fs::metadata(&log).map_or(0, |found| found.len());
+        let log = LogPosition::end(server);
         self.with(|state| {
             *state = StreamFailureState {
-                log: Some((log, length)),
+                log,
                 ..StreamFailureState::default()
             }
         });
@@ -284,59 +290,29 @@ impl StreamFailure {
 
     /// The last error of a WAL receiver after the standby stopped streaming.
     fn logged(&self, server: &Postgres) -> Option<String> {
-        let log = server_log(server);
-        let length = fs::metadata(&log).ok()?.len();
-        // If PostgreSQL has switched to another file, or this one was truncated, it is read from
-        // the start.
-        let end_at_reset = match self.with(|state| state.log.clone()) {
-            Some((path, end)) if path == log && end <= length => end,
-            _ => 0,
-        };
-        let from = end_at_reset.max(length.saturating_sub(LOG_BYTES));
-        let mut text = vec![0; usize::try_from(length - from).ok()?];
-        File::open(&log).ok()?.read_exact_at(&mut text, from).ok()?;
-        let upstream = self.with(|state| state.upstream.clone());
-        last_error(&String::from_utf8_lossy(&text), upstream.as_ref())
-    }
-}
-
-/// The file to which PostgreSQL logs. With `logging_collector` its path is in `current_logfiles`,
-/// otherwise it is `postgres.log` in the state directory. pgherd cannot read a log that goes to
-/// syslog.
-fn server_log(server: &Postgres) -> PathBuf {
-    let dir = &server.options.data_dir;
-    let collected = fs::read_to_string(dir.join("current_logfiles")).unwrap_or_default();
-    let first_line = collected.lines().next().unwrap_or_default();
-    match first_line.split_once(' ') {
-        Some((_, path)) => dir.join(path),
-        None => server.state.log_path(),
+        let (from, upstream) = self.with(|state| (state.log.clone(), state.upstream.clone()));
+        let messages = from.messages_until(&LogPosition::end(server), LOG_BYTES);
+        last_error(&messages, upstream.as_ref())
     }
 }
 
 /// The last error of a WAL receiver in this part of the log, unless it has streamed after that.
 /// Errors about another upstream are ignored, because PostgreSQL may still try the former one for a
 /// moment after a change.
-fn last_error(log: &str, upstream: Option<&(String, u16)>) -> Option<String> {
-    let mut found = None;
-    for line in log.lines() {
-        if line.contains(STREAMS) {
-            found = None;
-            continue;
+fn last_error(log: &[Message], upstream: Option<&(String, u16)>) -> Option<String> {
+    let mut found: Option<String> = None;
+    for message in log {
+        let text = &message.text;
+        // A standby on an abandoned timeline keeps streaming for a moment, up to the fork.
+        if text.contains(STREAMS) {
+            found.take_if(|it| !it.contains(FORKED));
         }
-        let begin = PROBLEMS
-            .iter()
-            .filter_map(|problem| line.find(problem))
-            .min();
-        let Some(begin) = begin else {
-            continue;
-        };
-        let is_about_another = upstream.is_some_and(|upstream| names_another(line, upstream));
+        let is_about_another = upstream.is_some_and(|upstream| names_another(text, upstream));
         // A change of `primary_conninfo` terminates the WAL receiver, which explains nothing.
-        if is_about_another || (found.is_some() && line.contains(TERMINATED)) {
-            continue;
+        let is_consequence = found.is_some() && text.contains(TERMINATED);
+        if PROBLEMS.iter().any(|it| text.contains(it)) && !is_about_another && !is_consequence {
+            found = Some(message.quoted());
         }
-        let message: String = line[begin..].chars().take(MESSAGE_CHARS_MAX).collect();
-        found = Some(message.trim_end().to_owned());
     }
     found
 }
@@ -359,6 +335,18 @@ fn names_another(line: &str, (hosts, port): &(String, u16)) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::server::server_log::parse;
+
+    fn last_error(log: &str, upstream: Option<&(String, u16)>) -> Option<String> {
+        super::last_error(&parse(log), upstream)
+    }
+
+    #[test]
+    fn a_fork_is_reported_although_streaming_starts_again() {
+        let log = "LOG:  new timeline 2 forked off current database system timeline 1 before current recovery point 0/5\n\
+            LOG:  started streaming WAL from primary at 0/0 on timeline 1\n";
+        assert!(last_error(log, None).unwrap().starts_with("new timeline 2"));
+    }
 
     #[test]
     fn the_last_error_is_reported_unless_streaming_has_resumed() {

@@ -8,12 +8,11 @@ use crate::config_files::{
 use crate::data_dir::contents::observe_data_directory;
 use crate::data_dir::{flush, leftovers, rewind_marker, timeline_files};
 use crate::observe::warm_standby;
-use crate::operations::{by_hand, origins, ready_wal, unarchived_wal};
+use crate::operations::{by_hand, origins, ready_wal, start_failure, unarchived_wal};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::process::orphan;
 use crate::server::control_data::{self, ControlFile};
-use crate::server::programs::tail;
 use crate::server::state_dir::set_owner;
 use crate::server::{Postgres, files};
 use crate::slots;
@@ -33,8 +32,6 @@ use std::time::{Duration, Instant};
 pub const READY_POLL_INTERVAL: Duration = Duration::from_millis(15);
 /// How often pgherd checks for a warm standby, which involves reading its WAL.
 const WARM_POLL_INTERVAL: Duration = Duration::from_millis(300);
-/// How much of the end of the server log is searched for the cause of a failure.
-const LOG_READ_BYTES: u64 = 64 << 10;
 
 /// A server process, and the length of `postgres.log` before it wrote there.
 pub(crate) struct Spawned {
@@ -469,59 +466,12 @@ pub(crate) fn wait_for(
         check_cancelled()?;
         if spawned.exit.wait(READY_POLL_INTERVAL) {
             bail!(
-                "PostgreSQL exited during startup; server log: {}",
-                log_since(server, spawned.log_from)
+                "PostgreSQL exited during startup: {}",
+                start_failure::quote(server, dir, spawned.log_from)
             );
         }
         if timeout.is_some_and(|timeout| started_at.elapsed() >= timeout) {
             return Ok(());
         }
-    }
-}
-
-fn log_since(server: &Postgres, from: u64) -> String {
-    let read = || -> std::io::Result<String> {
-        let file = fs::File::open(server.state.log_path())?;
-        let end = file.metadata()?.len();
-        let from = from.max(end.saturating_sub(LOG_READ_BYTES));
-        let mut text = vec![0; usize::try_from(end.saturating_sub(from)).unwrap_or(0)];
-        file.read_exact_at(&mut text, from)?;
-        Ok(tail(&without_early_clients(&String::from_utf8_lossy(
-            &text,
-        ))))
-    };
-    read().unwrap_or_default()
-}
-
-/// Clients that connect too early produce so many lines that nothing else would be quoted.
-fn without_early_clients(log: &str) -> String {
-    const NOT_READY_MESSAGES: [&str; 4] = [
-        "the database system is starting up",
-        "the database system is in recovery mode",
-        "the database system is not yet accepting connections",
-        "Consistent recovery state has not been yet reached",
-    ];
-    let is_for_client = |line: &&str| {
-        NOT_READY_MESSAGES
-            .iter()
-            .any(|response| line.contains(response))
-    };
-    let others = log.lines().filter(|line| !is_for_client(line));
-    others.collect::<Vec<_>>().join("\n")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn early_connection_attempts_do_not_hide_the_startup_error() {
-        let early = "FATAL:  the database system is not yet accepting connections\n\
-                     DETAIL:  Consistent recovery state has not been yet reached.\n";
-        let log = format!("{early}FATAL:  could not write to file: File too large\n{early}");
-        assert_eq!(
-            without_early_clients(&log),
-            "FATAL:  could not write to file: File too large"
-        );
     }
 }

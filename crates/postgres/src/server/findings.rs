@@ -3,6 +3,7 @@
 
 use crate::server::known_drift::KnownDrift;
 use crate::server::known_wal_end::KnownWalEnd;
+use crate::server::server_log::LogPosition;
 use parking_lot::Mutex;
 use pgherd_postmaster::Postmaster;
 use pgherd_sql_client::error::SqlError;
@@ -51,7 +52,7 @@ pub(crate) struct StreamFailure(Mutex<StreamFailureState>);
 #[derive(Debug, Default)]
 pub(crate) struct StreamFailureState {
     pub since: Option<Instant>,
-    pub log: Option<(PathBuf, u64)>,
+    pub log: LogPosition,
     /// Host and port from which it should receive WAL.
     pub upstream: Option<(String, u16)>,
     /// When pgherd itself last tried to connect to the upstream, and the error.
