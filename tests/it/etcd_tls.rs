@@ -1,5 +1,6 @@
 //! etcd over TLS, with client certificates.
 
+use crate::conditions::{await_cleared, await_condition};
 use crate::log_messages;
 use crate::support::*;
 use pgherd_testkit::authority::{Authority, Usage, write};
@@ -73,10 +74,16 @@ fn server_and_client_certificates_are_rotated_under_a_running_primary() {
     files(&place, "server", second.sign(Usage::Both, None));
     cluster.etcd[0].restart();
     await_renewal(&cluster.nodes[0]);
-    // Then the agent gets one, and stops trusting the first CA.
+    renew(&cluster.nodes[0], || {
+        drop(cluster.nodes[0].write_file("etcd.pem", &first.expiring()))
+    });
+    let expiring = await_condition(&cluster.nodes[0], "certificate_expiring");
+    assert!(expiring.to_string().contains("DCS client"), "{expiring}");
+    // Then the agent gets a certificate from the second CA, and stops trusting the first CA.
     renew(&cluster.nodes[0], || {
         agents_files(&cluster.nodes[0], &second, &second.pem())
     });
+    await_cleared(&cluster.nodes[0], "certificate_expiring");
     cluster.await_acks(&writer, 10);
     assert_undisturbed(&writer.stop());
 }

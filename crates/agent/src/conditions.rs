@@ -23,6 +23,13 @@ pgherd_conditions::conditions! {
         remedy: "correct the error in the member's log, and reload",
         is_logged: false,
     }
+    /// A certificate or CA that the agent uses for its REST API, for other members or for the DCS
+    /// has expired or expires within 30 days.
+    CERTIFICATE_EXPIRING {
+        id: "certificate_expiring",
+        severity: Warning,
+        remedy: "renew the file, and run pgherd reload, without which the agent may keep using the old one",
+    }
     /// The script for `on_role_change` is missing or not executable.
     ROLE_CHANGE_SCRIPT_UNUSABLE {
         id: "role_change_script_unusable",

@@ -5,6 +5,7 @@
 mod binaries;
 mod bootstrap_source;
 mod credential_files;
+mod expiries;
 mod file_checks;
 mod mounts;
 mod options;

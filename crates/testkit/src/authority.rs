@@ -3,6 +3,7 @@
 use pgherd_tls::{ClientConfig, ClientFiles, IdentityFiles};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, IsCa, KeyPair,
+    date_time_ymd,
 };
 use rcgen::{
     ExtendedKeyUsagePurpose, ExtendedKeyUsagePurpose::ClientAuth,
@@ -12,6 +13,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{Duration, UNIX_EPOCH};
 
 /// Makes CA names unique, because CAs with the same name would be confused.
 static COUNT: AtomicU32 = AtomicU32::new(0);
@@ -62,9 +64,23 @@ impl Authority {
     }
     /// A certificate for 127.0.0.1 with this usage and optional CommonName, and its key.
     pub fn sign(&self, usage: Usage, common_name: Option<&str>) -> (String, String) {
+        self.sign_with(local_host(), usage, common_name)
+    }
+    /// Like [`Self::signed`], but the certificate expires in a week.
+    pub fn expiring(&self) -> String {
+        let mut params = local_host();
+        let now = date_time_ymd(1970, 1, 1) + UNIX_EPOCH.elapsed().expect("the time");
+        params.not_after = now + Duration::from_secs(7 * 24 * 3600);
+        let (certificate, key) = self.sign_with(params, Usage::Both, None);
+        certificate + &key
+    }
+    fn sign_with(
+        &self,
+        mut params: CertificateParams,
+        usage: Usage,
+        common_name: Option<&str>,
+    ) -> (String, String) {
         let key = KeyPair::generate().expect("a key");
-        let hosts = ["127.0.0.1".to_owned(), "localhost".to_owned()];
-        let mut params = CertificateParams::new(hosts).expect("names");
         params.extended_key_usages = usage.purposes();
         params.distinguished_name = DistinguishedName::new();
         params
@@ -98,6 +114,10 @@ impl Authority {
             .and_then(|material| material.config())
             .expect("a client")
     }
+}
+
+fn local_host() -> CertificateParams {
+    CertificateParams::new(["127.0.0.1".to_owned(), "localhost".to_owned()]).expect("names")
 }
 
 /// A certificate and key as `openssl req -x509` creates them: marked as a CA, with the host name

@@ -1,6 +1,7 @@
 //! Client configuration: the trusted CAs and the client certificate.
 
 use crate::authorities::Authorities;
+use crate::expiry::{Expiry, expiries};
 use crate::identity::{Identity, IdentityFiles};
 use crate::issuer::Issuer;
 use crate::members::{MemberTls, Unnamed};
@@ -130,6 +131,11 @@ impl ClientMaterial {
     /// The client certificate.
     pub fn identity(&self) -> Option<&Identity> {
         self.identity.as_ref()
+    }
+
+    /// The expiry of the client certificate, and that of the CA bundle.
+    pub fn expiries(&self) -> [Option<Expiry>; 2] {
+        expiries(self.identity.as_ref(), self.authorities.as_ref())
     }
 
     fn authorities(&self) -> Result<Authorities> {

@@ -9,13 +9,14 @@
 //! Reading order: `client` and `server` (rustls configurations), `members` (TLS between cluster
 //! members), `identity` (certificate and key), `pem` (file access), `authorities` (trusted CAs),
 //! `verify_server` and `verify_client` (certificate verification), `legacy` (X.509 version 1),
-//! `revocation`, `ciphers`, `issuer` (certificates from a shared secret), `postgres_ca`
+//! `revocation`, `expiry`, `served`, `ciphers`, `issuer` (certificates from a shared secret), `postgres_ca`
 //! (PostgreSQL's certificates). This crate opens no connections.
 
 mod authorities;
 pub mod ciphers;
 pub mod client;
 mod encrypted;
+mod expiry;
 pub mod fingerprint;
 mod host_names;
 pub mod identity;
@@ -25,6 +26,7 @@ pub mod members;
 mod pem;
 mod postgres_ca;
 mod revocation;
+mod served;
 pub mod server;
 #[cfg(test)]
 mod testing;
@@ -33,6 +35,7 @@ mod verify_server;
 
 pub use client::{ClientFiles, ClientMaterial};
 
+pub use expiry::Expiry;
 pub use fingerprint::fingerprint_of;
 pub use host_names::host_names_in;
 pub use identity::{IdentityFiles, Password};
@@ -42,6 +45,7 @@ pub use pem::PemFile;
 pub use postgres_ca::PostgresCa;
 pub use revocation::Revocations;
 pub use rustls::{ClientConfig, ServerConfig};
+pub use served::served_certificates;
 pub use server::{ServerFiles, ServerIdentity, ServerMaterial, VerifyClient};
 pub use verify_server::Names;
 

@@ -1,6 +1,7 @@
 //! Server configuration: the server certificate and the verification of client certificates.
 
 use crate::authorities::Authorities;
+use crate::expiry::{Expiry, expiries};
 use crate::identity::{Identity, IdentityFiles};
 use crate::issuer::Issuer;
 use crate::pem::PemFile;
@@ -98,6 +99,11 @@ impl ServerMaterial {
 
     pub fn identity(&self) -> &Identity {
         &self.identity
+    }
+
+    /// The expiry of the server certificate, and that of the CA bundle for clients.
+    pub fn expiries(&self) -> [Option<Expiry>; 2] {
+        expiries(Some(&self.identity), self.authorities.as_ref())
     }
 
     /// Returns why a client with this certificate would be rejected. `None` if it is accepted, or

@@ -3,6 +3,7 @@
 //! stays in effect.
 
 use super::credential_files::{self, Versions};
+use super::expiries::{self, Expiries};
 use super::reload_report::{self, CERTIFICATES, DCS_CREDENTIALS, Rejection, STORE};
 use super::stand_in::StandInSettings;
 use super::tls::{self, Certificates};
@@ -18,7 +19,7 @@ use pgherd_messages::coordinator::{CertificatesChanged, LocalChanged, PoolersCha
 use pgherd_messages::events::EventSink;
 use pgherd_messages::node::ReloadRequested;
 use pgherd_messages::postgres_operator::OperatorCommand;
-use pgherd_node_config::{NodeSettings, Source};
+use pgherd_node_config::{Dcs, NodeSettings, Source};
 use pgherd_pgbouncer::PgbouncerOptions;
 use pgherd_postgres::Postgres;
 use pgherd_tls::Issuer;
@@ -37,6 +38,7 @@ pub struct SettingsOwner {
     reload_config: Recipient<OperatorCommand>,
     coordinator: Recipient<LocalChanged>,
     certificates: Certificates,
+    expiries: Expiries,
     api: Option<ApiRecipients>,
     stand_in: StandInSettings,
     peers: Option<SharedPeers>,
@@ -83,6 +85,11 @@ const PUBLISHED_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Short, because a certificate that was issued with a wrong clock may already have expired.
 const POSTGRES_RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The users of certificates, as conditions name them.
+const REST_API: &str = "the REST API (restapi)";
+const REST_CLIENT: &str = "the client for other members (ctl)";
+const DCS_CLIENT: &str = "the DCS client";
+
 pub struct ApiRecipients {
     access: Recipient<ChangeAccess>,
     headers: Recipient<ChangeHeaders>,
@@ -126,6 +133,7 @@ impl SettingsOwner {
             reload_config,
             coordinator,
             certificates,
+            expiries: Expiries::default(),
             api: None,
             stand_in,
             peers: None,
@@ -219,6 +227,9 @@ impl SettingsOwner {
         {
             log::info!("now using {} at {}", dcs.description(), new.dcs.names());
         }
+        if self.at_start.dcs.can_reload(&new.dcs) {
+            self.note_dcs_expiries(new.dcs.clone(), ctx);
+        }
         if let Some((recipients, known)) = &mut self.pgbouncer
             && *known != new.pgbouncer
         {
@@ -272,10 +283,13 @@ impl SettingsOwner {
             let changed = credential_files::read_if_changed(&settings, &known);
             (settings, known, changed)
         });
-        ctx.spawn(read.into_actor(self).map(|read, owner, _| {
+        ctx.spawn(read.into_actor(self).map(|read, owner, ctx| {
             owner.credential_files = Some(match read {
                 Ok((_, known, None)) => known,
                 Ok((settings, _, Some((versions, backend)))) if settings == owner.current.dcs => {
+                    if backend.is_ok() {
+                        owner.note_dcs_expiries(settings, ctx);
+                    }
                     owner.apply_dcs_credentials(backend);
                     versions
                 }
@@ -293,6 +307,13 @@ impl SettingsOwner {
                 dcs.description()
             );
         }
+    }
+
+    fn note_dcs_expiries(&self, dcs: Dcs, ctx: &mut Context<Self>) {
+        let read = tokio::task::spawn_blocking(move || expiries::of_dcs(&dcs));
+        ctx.spawn(read.into_actor(self).map(|read, owner, _| {
+            owner.expiries.set(DCS_CLIENT, read.unwrap_or_default());
+        }));
     }
 
     /// Replaces the certificates of `restapi.managed_tls` and `store.secure_restapi`.
@@ -336,6 +357,7 @@ impl SettingsOwner {
             peers.change_access(certificates.peers(new));
         }
         self.stand_in.reload(new, &certificates);
+        self.expiries.set(REST_CLIENT, certificates.expiries().1);
         self.certificates = certificates;
     }
 
@@ -369,9 +391,11 @@ impl SettingsOwner {
             }
             fingerprint
         };
-        let change = change
-            .into_actor(self)
-            .map(|fingerprint, owner, _| owner.served_fingerprint = fingerprint);
+        let (expiries, _) = new.expiries();
+        let change = change.into_actor(self).map(move |fingerprint, owner, _| {
+            owner.served_fingerprint = fingerprint;
+            owner.expiries.set(REST_API, expiries);
+        });
         let earlier_change = self.certificate_change.replace(ctx.spawn(change));
         if let Some(earlier_change) = earlier_change {
             ctx.cancel_future(earlier_change);
@@ -383,6 +407,11 @@ impl Actor for SettingsOwner {
     type Context = Context<Self>;
     fn started(&mut self, ctx: &mut Self::Context) {
         self.publish_local();
+        let (server, client) = self.certificates.expiries();
+        self.expiries.set(REST_API, server);
+        self.expiries.set(REST_CLIENT, client);
+        self.note_dcs_expiries(self.current.dcs.clone(), ctx);
+        ctx.run_interval(expiries::CHECK_INTERVAL, |owner, _| owner.expiries.report());
         ctx.run_interval(Issuer::RENEWAL_INTERVAL, Self::renew_certificates);
         ctx.run_interval(POSTGRES_RENEWAL_INTERVAL, Self::renew_postgres_certificate);
         ctx.run_interval(

@@ -5,6 +5,7 @@
 //! during a DCS outage. Open connections are not affected. If any file is invalid, the whole reload
 //! is rejected, because a partial change is harder to diagnose than none.
 
+use super::expiries::Pair;
 use pgherd_actors::wiring::{PeerAccess, PeerLogin};
 use pgherd_messages::events::{EventInput, EventSink};
 use pgherd_node_config::NodeSettings;
@@ -94,6 +95,12 @@ impl Certificates {
             .into_iter()
             .chain(refused_by_members)
             .collect()
+    }
+
+    /// Those of the REST API, and those for requests to other members.
+    pub fn expiries(&self) -> (Pair, Pair) {
+        let server = self.server.as_ref().map(|(it, _)| it.expiries());
+        (server.unwrap_or_default(), self.client.0.expiries())
     }
 
     pub fn listener(&self) -> Option<ListenerTls> {
