@@ -286,6 +286,8 @@ impl Actor for PostgresMonitor {
         ctx.set_mailbox_capacity(crate::mailbox::MAILBOX_CAPACITY);
         let findings = self.observer.server().conditions.clone();
         ctx.spawn(findings.publish().into_actor(self));
+        let server = self.observer.server().clone();
+        ctx.spawn(pgherd_postgres::watch_standby_clusters(server).into_actor(self));
         self.start_observation(ctx);
     }
 }

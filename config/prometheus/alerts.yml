@@ -83,6 +83,15 @@ groups:
 
       # The slot of a standby that an upgrade keeps on the old version is inactive on purpose. It is
       # reported only once it retains more WAL than there is free disk space.
+      - alert: PostgresStandbyClusterFailing
+        expr: min by (scope, standby_cluster) (pgherd_standby_cluster_healthy) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby cluster {{ $labels.standby_cluster }} of {{ $labels.scope }} is unreachable, lagging or not replicating"
+          remedy: "Run `pgherd status` at both sites."
+          runbook: "docs/operate/standby-clusters.md#monitoring-a-standby-cluster"
+
       - alert: PostgresSlotRetainsWal
         expr: |
           pgherd_slot_retained_bytes > 10 * 1024 * 1024 * 1024
@@ -266,7 +275,7 @@ groups:
       # Omits what a more specific rule reports.
       - alert: PgherdCondition
         expr: |
-          pgherd_condition{level!="advice", id!="dcs_failure"}
+          pgherd_condition{level!="advice", id!~"dcs_failure|standby_cluster_failing"}
             unless on (scope, name, id) pgherd_store_problems
             unless on (scope, name, id) label_replace(pgherd_backup_problem, "id", "$1", "problem", "(.*)")
             unless (

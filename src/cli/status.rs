@@ -218,6 +218,8 @@ fn text(summary: &Summary) -> String {
             )
         }));
     }
+    let standby_clusters = summary.standby_clusters.iter();
+    lines.extend(standby_clusters.map(|it| row("Standby cluster", &it.text)));
     lines.extend(summary.backups.iter().map(|it| row("Backups", &it.text)));
     let operation = summary.operation.iter();
     lines.extend(operation.map(|it| row("Operation", &it.text)));

@@ -239,6 +239,18 @@ tests:
         exp_samples:
           - {labels: '{scope="hung"}', value: 1}
 
+  - name: a standby cluster that fails for long has one alert
+    interval: 1m
+    input_series:
+      - {series: 'pgherd_standby_cluster_healthy{scope="main", name="pg1", standby_cluster="east"}', values: 0x10}
+      - {series: 'pgherd_standby_cluster_healthy{scope="main", name="pg1", standby_cluster="west"}', values: 1x4 0x1 1x4}
+      - {series: 'pgherd_condition{scope="main", name="pg1", id="standby_cluster_failing", level="warning"}', values: 1x10}
+    promql_expr_test:
+      - expr: 'count by (alertname, standby_cluster) (ALERTS{alertstate="firing", alertname=~"PostgresStandby.*|PgherdCondition"})'
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="PostgresStandbyClusterFailing", standby_cluster="east"}', value: 1}
+
   - name: a condition fires with its own severity, unless a more specific rule reports it
     interval: 1m
     input_series:

@@ -184,6 +184,8 @@ def test_postgres_cannot_start(replica: Node, alerts: Alerts) -> None:
     replica.kill_postmaster()
     with alerts.repair_after("PostgresDown"):
         (replica.data_dir / "pg_notify").chmod(0o700)
+        # A reload acknowledges the crash.
+        reload_config(replica)
 
 
 def test_superuser_password_is_changed(primary: Node, alerts: Alerts) -> None:
@@ -252,4 +254,6 @@ def test_primary_crashes(cluster: TlsCluster, primary: Node, alerts: Alerts) -> 
     wait_until("the primary has the new configuration", lambda: "primary_start_timeout" in primary.events("config.changed")[-1]["keys"])
     primary.kill_postmaster()
     alerts.wait_for(FAILOVER_ALERT)
+    # A reload acknowledges the crash.
+    reload_config(primary)
     assert alerts.resolved() == {FAILOVER_ALERT}

@@ -2,7 +2,9 @@
 
 mod alter_system;
 mod dcs;
+mod expiry;
 mod host;
+mod incidents;
 mod server;
 mod store;
 

@@ -1,7 +1,9 @@
 //! Standby clusters: the initial clone, loss of the standby leader, switchover between sites, and
 //! divergence from the upstream cluster.
 
+use crate::conditions::{await_cleared, await_condition};
 use crate::scenario::is_writable;
+use crate::status::await_status;
 use crate::support::*;
 use pgherd_testkit::node::Node;
 use pgherd_testkit::patroni_strings as patroni;
@@ -373,6 +375,56 @@ fn a_cluster_that_followed_an_archive_resumes_archiving_after_promotion() {
         node.try_sql(&archived).ok()?.pop()
     });
     assert_eq!(failed, "0");
+}
+
+/// Waits until the primary site reports this state of its standby cluster, and returns the entry.
+fn await_standby_cluster(node: &Node, state: &str, level: &str) -> serde_json::Value {
+    eventually(PATIENCE, &format!("the standby cluster is {state}"), || {
+        let entry = node.get("/summary")?.json()["standby_clusters"][0].clone();
+        (entry["state"] == state && entry["level"] == level).then_some(entry)
+    })
+}
+
+#[test]
+fn the_primary_site_reports_the_state_of_its_standby_cluster() {
+    let near = cluster(1);
+    let here = &near.nodes[near.await_primary()];
+    let mut far = Cluster::prepare(1, options());
+    bootstrap_as_standby(&far, here.pg_port);
+    far.nodes[0].start();
+    let site = json!({"host": "127.0.0.1", "port": far.nodes[0].pg_port});
+    configure(&near, json!({"remote_site": site}));
+    let entry = await_standby_cluster(here, "streaming", "ok");
+    assert!(
+        entry["name"] == "test" && entry["lag_bytes"].is_u64(),
+        "{entry}"
+    );
+    let health = || metric(here, "pgherd_standby_cluster_healthy", "test");
+    assert_eq!(health(), Some(1.0));
+    assert!(metric(here, "pgherd_standby_cluster_lag_bytes", "test").is_some());
+
+    here.sql("ALTER ROLE replicator NOLOGIN");
+    here.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_replication");
+    await_standby_cluster(here, "not streaming", "warning");
+    await_status(&far, 0, (1, "WARNING"), "is not permitted to log in");
+    here.sql("ALTER ROLE replicator LOGIN");
+
+    far.nodes[0].kill_node();
+    await_standby_cluster(here, "unreachable", "warning");
+    assert_eq!(health(), Some(0.0));
+    await_condition(here, "standby_cluster_failing");
+    await_status(
+        &near,
+        0,
+        (1, "WARNING"),
+        "Standby cluster:    test is unreachable",
+    );
+
+    far.nodes[0].start();
+    await_cleared(here, "standby_cluster_failing");
+    far.run(standby_leader(&far), &["promote-cluster", "--force"]);
+    await_standby_cluster(here, "promoted", "critical");
+    await_status(&near, 0, (2, "CRITICAL"), "split-brain");
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod compatible;
 mod conditions;
 mod own;
 mod page;
+mod standby_clusters;
 mod store;
 mod upgrade;
 
@@ -30,6 +31,7 @@ pub fn text(
         status.tags.is_drained(),
     );
     upgrade::put(&mut page, status);
+    standby_clusters::put(&mut page, status);
     backup::put(&mut page, status);
     conditions::put(&mut page, &status.conditions);
     put_certificate(&mut page, certificate_ends);

@@ -2,7 +2,7 @@
 
 use indexmap::IndexMap;
 use pgherd_types::{
-    Condition, CopyProgress, Error, LocalCommits, Lsn, MemberName, Revision, Timeline,
+    Condition, CopyProgress, Error, LocalCommits, Lsn, MemberName, Revision, Severity, Timeline,
 };
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -36,6 +36,7 @@ indivisible!(
     Lsn,
     MemberName,
     Revision,
+    Severity,
     Timeline
 );
 // Ignoring an element of these would hide a risk of data loss.

@@ -5,8 +5,8 @@ mod election;
 mod extension;
 
 pub use extension::{
-    Disk, EarlyFailover, Reason, Refusal, ReinitializationStatus, Slot, StatusExtension, Timing,
-    Upstream,
+    Connections, Disk, EarlyFailover, Reason, Refusal, ReinitializationStatus, Slot,
+    StandbyClusterStatus, StatusExtension, Timing, Upstream,
 };
 
 use crate::Field;

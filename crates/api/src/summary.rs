@@ -132,6 +132,19 @@ pub struct NoPrimary {
     pub remedy: String,
 }
 
+/// A standby cluster in `remote_site`, as the primary sees it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct StandbyClusterSummary {
+    /// Its hosts, if none of them has responded yet.
+    pub name: String,
+    /// As in the status document.
+    pub state: String,
+    /// The WAL that none of its members has received; null if that is unknown.
+    pub lag_bytes: Option<u64>,
+    pub level: Level,
+    pub text: String,
+}
+
 /// A recommended action that is not urgent.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Advice {
@@ -185,6 +198,10 @@ pub struct Summary {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub sites: Option<SitesSummary>,
+    /// Absent without `remote_site`, and without a running primary. A failure affects `level` once
+    /// the primary reports it as a condition.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub standby_clusters: Vec<StandbyClusterSummary>,
     /// Can the current data be restored from the backups? Absent without a `backup` section.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -231,6 +248,9 @@ pub struct PresentMember {
     /// As `server_version_num`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server_version: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub connections: Option<crate::status::Connections>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub virtual_ips: Vec<std::net::IpAddr>,

@@ -46,6 +46,7 @@ pub fn without_cluster(
         local_commits: Vec::new(),
         store: store.map(store::summary),
         sites: None,
+        standby_clusters: Vec::new(),
         backups: None,
         problems,
         advice: Vec::new(),

@@ -11,6 +11,7 @@ mod health;
 mod local_commits;
 pub(crate) mod no_primary;
 mod observed;
+mod standby_clusters;
 #[cfg(test)]
 mod tests;
 
@@ -138,6 +139,7 @@ pub fn summary(inputs: &Inputs) -> Summary {
         local_commits,
         store,
         sites: sites(&observed, inputs.site_election),
+        standby_clusters: standby_clusters::summaries(&observed),
         backups: backup::verdict(cluster, &conditions),
         members: present
             .chain(departed)
@@ -194,6 +196,7 @@ fn present_member(
         reachable: member.probe.map(|_| !member.is_unreachable()),
         pgherd_version: member.key.doc.pgherd.clone(),
         server_version: member.reported().and_then(|it| it.server_version),
+        connections: member.extension().and_then(|it| it.connections.clone()),
         virtual_ips: member
             .extension()
             .map(|it| it.virtual_ips.clone())

@@ -79,6 +79,8 @@ pub fn server(in_recovery: bool) -> RunningServer {
         streaming: in_recovery,
         receiver_pid: None,
         stream_error: None,
+        connections: None,
+        standby_clusters: Vec::new(),
         wal_removed: false,
         retention: Default::default(),
         latest_end: None,

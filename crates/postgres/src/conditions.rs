@@ -3,6 +3,60 @@
 use pgherd_conditions::conditions;
 
 conditions! {
+    /// In the last 15 minutes, the postmaster has exited without a shutdown, or has restarted all
+    /// processes after one of them crashed. The text has the signal, and names the OOM killer if
+    /// the kernel has counted a kill.
+    CRASHED {
+        id: "postgres_crashed",
+        severity: Warning,
+        remedy: "see PostgreSQL's log and the kernel log; pgherd reload clears this condition",
+    }
+    /// `max_connections` is reached, so applications cannot connect. Reported until a tenth of the
+    /// connections is free again.
+    CONNECTIONS_EXHAUSTED {
+        id: "connections_exhausted",
+        severity: Warning,
+        remedy: "find the clients in pg_stat_activity, and limit their pools or raise max_connections",
+        delay_s: 5,
+    }
+    /// The last checkpoint or restartpoint has failed, or a primary with new transactions has
+    /// completed none in three times `checkpoint_timeout`. WAL accumulates, and crash recovery
+    /// takes longer.
+    CHECKPOINT_FAILING {
+        id: "checkpoint_failing",
+        severity: Warning,
+        remedy: "correct the error in PostgreSQL's log, or check the storage; then run CHECKPOINT",
+    }
+    /// A certificate, CA or revocation list that PostgreSQL has loaded, or that
+    /// `postgresql.authentication` names, has expired or expires within 30 days.
+    CERTIFICATE_EXPIRING {
+        id: "postgres_certificate_expiring",
+        severity: Warning,
+        remedy: "renew the file, and run pgherd reload, without which PostgreSQL keeps using the old one",
+    }
+    /// The password of a role in `postgresql.authentication` expires within 30 days.
+    PASSWORD_EXPIRING {
+        id: "postgres_password_expiring",
+        severity: Warning,
+        remedy: "extend it on the primary with ALTER ROLE name VALID UNTIL",
+        cluster_wide: true,
+    }
+    /// A standby cluster in `remote_site` is unreachable, receives no WAL, lacks more than 64 MB of
+    /// WAL, or rejects the primary's query.
+    STANDBY_CLUSTER_FAILING {
+        id: "standby_cluster_failing",
+        severity: Warning,
+        remedy: "run pgherd status at that site; if it no longer exists, remove remote_site with pgherd edit-config",
+        delay_s: 20,
+        cluster_wide: true,
+    }
+    /// A server in `remote_site` is a primary of the same database system as this cluster's.
+    STANDBY_CLUSTER_PROMOTED {
+        id: "standby_cluster_promoted",
+        severity: Critical,
+        remedy: "find out which site has the latest commits, and run pgherd demote-cluster at the other one",
+        cluster_wide: true,
+    }
     /// PostgreSQL refuses to create, advance or drop a replication slot.
     SLOT_FAILING {
         id: "slot_failing",

@@ -45,6 +45,7 @@ pub use data_dir::tool::words as command_words;
 pub use data_dir::wal_end::{WAL_SEARCH_TIMEOUT, wal_end, wal_end_on_disk};
 pub use observe::host_check::{HostCheck, HostResult, check_host, find_unlogged_tables};
 pub use observe::server_check::{ServerCheck, check_server};
+pub use observe::standby_clusters::watch_standby_clusters;
 pub use observe::{Observation, Observer, find_wal_end, needs_wal_end};
 pub use operations::adopt::announce as announce_adoption;
 pub use operations::analyze::analyze_after_promotion;

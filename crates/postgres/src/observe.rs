@@ -2,6 +2,8 @@
 
 pub(crate) mod activity;
 pub(crate) mod catalog_lock;
+pub(crate) mod connections;
+pub(crate) mod crashes;
 pub(crate) mod host_check;
 pub(crate) mod local_commits;
 pub(crate) mod lost_standbys;
@@ -15,6 +17,7 @@ pub(crate) mod rewind_source;
 pub(crate) mod server_check;
 pub(crate) mod source_hosts;
 pub(crate) mod source_watch;
+pub(crate) mod standby_clusters;
 pub(crate) mod standby_wal_end;
 pub(crate) mod start_limits;
 pub(crate) mod stream_failure;
@@ -33,6 +36,8 @@ use crate::data_dir::contents::observe_data_directory_with;
 use crate::data_dir::outside::PathSaver;
 use crate::data_dir::{timeline_files, wal_end};
 use crate::observe::activity::Activity;
+use crate::observe::connections::Exhaustion;
+use crate::observe::crashes::Crashes;
 use crate::observe::monitoring_row::{objects, pid, running, writes};
 use crate::observe::receiver::KnownReceiver;
 use crate::observe::replay_stall::ReplayStall;
@@ -95,6 +100,8 @@ pub struct Observer {
     replies: Mutex<Replies>,
     stuck_writes: StuckWrites,
     activity: Activity,
+    crashes: Crashes,
+    exhaustion: Exhaustion,
     replay_stall: ReplayStall,
     receiver: KnownReceiver,
     replayed_timeline: ReplayedTimeline,
@@ -120,6 +127,8 @@ impl Observer {
             replies: Mutex::default(),
             stuck_writes: StuckWrites::default(),
             activity: Activity::default(),
+            crashes: Crashes::default(),
+            exhaustion: Exhaustion::default(),
             replay_stall: ReplayStall::default(),
             receiver: KnownReceiver::default(),
             replayed_timeline: ReplayedTimeline::default(),
@@ -186,6 +195,8 @@ impl Observer {
             .activity
             .observe(server, postmaster, &data, &state)
             .await;
+        self.crashes.observed(server, postmaster).await;
+        self.exhaustion.observed(&state, &server.conditions);
         clear_obsolete_conditions(server, &data, &state);
         server
             .failing_slots
@@ -406,6 +417,7 @@ impl Observer {
         }
         if let (false, Some(timeline)) = (running.in_recovery, running.timeline) {
             running.history = timeline_files::history(&server.options.data_dir, timeline);
+            running.standby_clusters = server.findings.standby_clusters.lock().clone();
         }
         Ok(running)
     }

@@ -6,10 +6,19 @@ use pgherd_process::{PidFd, Stat, descendants, parent};
 use pgherd_types::Error;
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::{Duration, Instant};
 
 /// How long one round waits for the killed processes to exit.
 const KILL_ROUND_TIMEOUT: Duration = Duration::from_secs(5);
+
+static LAST_STOPPED: AtomicI32 = AtomicI32::new(0);
+
+/// Whether this is the last postmaster that this process has killed or stopped immediately, so
+/// that its exit is no crash.
+pub fn was_stopped_here(postmaster: &Postmaster) -> bool {
+    LAST_STOPPED.load(Ordering::Relaxed) == postmaster.pid
+}
 
 /// Stops or kills the server of one data directory, and never touches another. It reads the data
 /// directory, and so blocks on a hung disk. The fence uses `Fencer` instead.
@@ -87,10 +96,18 @@ impl Target {
 
     /// A suspended server would handle SIGQUIT only after resuming, so it is killed instead.
     pub(crate) fn stop_immediate(&self) -> bool {
+        self.note_stop();
         let stat = self.open_postmaster().and_then(|(pid, _)| Stat::read(pid));
         match stat.is_some_and(|it| it.is_suspended) {
             true => !self.kill().is_empty(),
             false => self.signal_postmaster(Signal::QUIT),
+        }
+    }
+
+    /// Also if the postmaster has exited, because the guard process has the same deadline.
+    fn note_stop(&self) {
+        if let Some(postmaster) = self.postmaster {
+            LAST_STOPPED.store(postmaster.pid, Ordering::Relaxed);
         }
     }
 
@@ -131,6 +148,7 @@ impl Target {
     /// soon as it is found, because a backend may acknowledge commits until then. The postmaster is
     /// suspended first, so that it cannot start another one meanwhile.
     fn kill(&self) -> Vec<PidFd> {
+        self.note_stop();
         let mut killed = Vec::new();
         if let Some((pid, postmaster)) = self.open_postmaster() {
             let _ = postmaster.signal(Signal::STOP);

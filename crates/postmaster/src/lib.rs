@@ -10,7 +10,7 @@ mod kill;
 
 pub use fencer::Fencer;
 pub use guarded::GuardedUntil;
-pub use kill::{Killer, StillAlive};
+pub use kill::{Killer, StillAlive, was_stopped_here};
 
 use pgherd_process::proc_files::{self, all_pids};
 use pgherd_process::{PidFd, Stat, arguments, descendants};

@@ -2,6 +2,7 @@
 
 mod disk_writes;
 mod mappings;
+mod oom;
 mod pid_fd;
 pub mod proc_files;
 mod sockets;
@@ -10,6 +11,7 @@ pub mod task;
 mod work;
 
 pub use mappings::runs_replaced_binary;
+pub use oom::OomCounter;
 pub use pid_fd::{PidFd, unwatchable_reason};
 pub use sockets::{may_have_peer, unacknowledged_for};
 pub use status::{

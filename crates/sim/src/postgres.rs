@@ -401,6 +401,8 @@ impl Postgres {
             streaming,
             receiver_pid: None,
             stream_error: None,
+            connections: None,
+            standby_clusters: Vec::new(),
             wal_removed: false,
             retention: Default::default(),
             latest_end: streaming.then_some(end),

@@ -231,6 +231,8 @@ pub fn standby_server() -> RunningServer {
         refuses_restart: None,
         receiver_pid: None,
         stream_error: None,
+        connections: None,
+        standby_clusters: Vec::new(),
         wal_removed: false,
         retention: Default::default(),
         timeline: Some(Timeline(2)),

@@ -121,7 +121,9 @@ pub use slot::{
     SlotFault, SlotKind, SlotMatcher, SlotNote, SlotReport, SlotSettings, SlotTarget, WalRetention,
     Xid,
 };
-pub use standby_cluster::{StandbyCluster, are_same_hosts};
+pub use standby_cluster::{
+    StandbyCluster, StandbyClusterReport, StandbyClusterState, are_same_hosts,
+};
 pub use store::StoreDescription;
 pub use suggestion::suggestion;
 pub use sync::{

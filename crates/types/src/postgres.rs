@@ -229,6 +229,9 @@ pub struct RunningServer {
     /// Slots that the agent recorded as managed ([`SeenSlot::managed`]) and that no longer exist.
     pub slots_gone: BTreeSet<String>,
     pub replication_limits: Option<ReplicationLimits>,
+    pub connections: Option<Connections>,
+    /// Primary: the standby clusters in `remote_site`, as last probed.
+    pub standby_clusters: Vec<crate::StandbyClusterReport>,
     /// Standby connections.
     pub walsenders: Vec<WalSender>,
     /// The standbys that commits wait for.
@@ -241,6 +244,23 @@ pub struct RunningServer {
     pub pending_restart: bool,
     /// The parameters that require the restart: name, current value, new value.
     pub pending_restart_reason: Vec<(String, String, String)>,
+}
+
+/// The client connections of a server.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Connections {
+    pub used: u64,
+    /// `max_connections`.
+    pub max: u64,
+    /// How many of those are reserved for superusers and privileged roles.
+    pub reserved: u64,
+}
+
+impl Connections {
+    /// An ordinary role is rejected while this many connections are in use.
+    pub fn unreserved(&self) -> u64 {
+        self.max.saturating_sub(self.reserved)
+    }
 }
 
 impl RunningServer {

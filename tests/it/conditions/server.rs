@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::fs;
 
 /// Waits until the node reports a condition of its own whose entry contains all these fragments.
-fn await_text(node: &Node, id: &str, fragments: &[&str]) {
+pub(super) fn await_text(node: &Node, id: &str, fragments: &[&str]) {
     let what = format!("{} reports {id} with {fragments:?}", node.name);
     eventually(PATIENCE, &what, || {
         let own = entries(node, id)?

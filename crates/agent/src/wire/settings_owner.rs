@@ -22,6 +22,7 @@ use pgherd_messages::postgres_operator::OperatorCommand;
 use pgherd_node_config::{Dcs, NodeSettings, Source};
 use pgherd_pgbouncer::PgbouncerOptions;
 use pgherd_postgres::Postgres;
+use pgherd_postgres::conditions::CRASHED;
 use pgherd_tls::Issuer;
 use pgherd_types::{Error, Result};
 use pgherd_web::{ApiServer, ChangeAccess, ChangeHeaders, ChangeTls, PublishedStatus};
@@ -242,6 +243,8 @@ impl SettingsOwner {
         self.current = new;
         self.publish_local();
         reload_report::applied();
+        // A reload acknowledges a crash.
+        self.postgres.conditions.clear(&CRASHED, "");
         self.reload_config.do_send(OperatorCommand::ReloadConfig);
         true
     }

@@ -2,7 +2,9 @@
 
 use crate::{Field, schemas};
 use indexmap::IndexMap;
-use pgherd_types::{Condition, CopyProgress, Error, LocalCommits, Lsn, MemberName, Revision};
+use pgherd_types::{
+    Condition, CopyProgress, Error, LocalCommits, Lsn, MemberName, Revision, Severity,
+};
 use std::net::IpAddr;
 
 document! {
@@ -42,6 +44,9 @@ document! {
         #[schema(value_type = std::collections::BTreeMap<String, Slot>)]
         slots?: IndexMap<String, Slot>,
         disks?: Vec<Disk>,
+        connections?: Option<Connections>,
+        /// On a primary, the standby clusters in `remote_site`.
+        standby_clusters?: Vec<StandbyClusterStatus>,
         /// The most severe first.
         #[schema(value_type = Vec<schemas::Condition>)]
         conditions?: Option<Vec<Condition>>,
@@ -66,6 +71,29 @@ document! {
         id: String,
         #[schema(value_type = String)]
         text: Option<Error>,
+    }
+
+    /// The client connections of PostgreSQL.
+    pub struct Connections {
+        used: u64,
+        /// `max_connections`.
+        max: u64,
+    }
+
+    /// A standby cluster, as the primary of its source has last probed it.
+    pub struct StandbyClusterStatus {
+        /// Its hosts, if none of them has responded yet.
+        name: String,
+        /// `streaming`, `in archive recovery`, `lagging`, `not streaming`, `unreachable`, `unknown`
+        /// or `promoted`.
+        state: String,
+        /// The WAL that none of its members has received.
+        lag_bytes: Option<u64>,
+        /// Absent if it is healthy.
+        #[schema(value_type = String)]
+        severity?: Option<Severity>,
+        /// Describes the state, as the rest of a sentence that begins with the name.
+        text: String,
     }
 
     /// The server in `primary_conninfo`.

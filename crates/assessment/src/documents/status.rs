@@ -5,13 +5,14 @@ use super::slots;
 use crate::node::{blocked_commits, dcs_unavailable, server, standing};
 use pgherd_api::Field;
 use pgherd_api::status::{
-    Disk, EarlyFailover, Identity, ParameterChange, PendingParameters, Reason, Refusal,
-    ReinitializationStatus, ReplicationConnection, Status, StatusExtension, Timing, Upstream, Xlog,
+    Connections, Disk, EarlyFailover, Identity, ParameterChange, PendingParameters, Reason,
+    Refusal, ReinitializationStatus, ReplicationConnection, StandbyClusterStatus, Status,
+    StatusExtension, Timing, Upstream, Xlog,
 };
 use pgherd_types::node_status::NodeStatus;
 use pgherd_types::{
     COMPATIBLE_VERSION, Candidacy, EarlyReport, Instant, Lsn, PRODUCT_VERSION, Role, RunningServer,
-    ScheduledRestart, ServerPhase, SyncMode, WalSender, millis,
+    ScheduledRestart, ServerPhase, StandbyClusterReport, SyncMode, WalSender, millis,
 };
 use serde_json::{Map, Value};
 
@@ -208,6 +209,13 @@ fn extension(status: &NodeStatus, now: Instant) -> StatusExtension {
         safe_slots: slots::safe(status),
         slots: slots::shown(status),
         disks: status.disks.iter().filter_map(disk).collect(),
+        connections: server.and_then(|it| it.connections).map(|it| Connections {
+            used: it.used,
+            max: it.max,
+        }),
+        standby_clusters: (server.iter().flat_map(|it| &it.standby_clusters))
+            .map(standby_cluster)
+            .collect(),
         conditions: Some(status.conditions.clone()),
         timing: Timing::default(),
     }
@@ -221,6 +229,16 @@ fn disk(disk: &pgherd_types::Disk) -> Option<Disk> {
         total_bytes: Some(space.total_bytes),
         low: space.is_short,
     })
+}
+
+fn standby_cluster(report: &StandbyClusterReport) -> StandbyClusterStatus {
+    StandbyClusterStatus {
+        name: report.name.clone(),
+        state: report.state.as_str().to_owned(),
+        lag_bytes: report.lag_bytes,
+        severity: report.state.severity(),
+        text: report.text.clone(),
+    }
 }
 
 fn early_failover(early: &EarlyReport) -> EarlyFailover {

@@ -4,7 +4,7 @@ use crate::observe::stuck_writes::{Write, waits_of};
 use crate::settings::units;
 use crate::sql::pending_restart::FOR_RETENTION;
 use pgherd_sql_client::conninfo::host_and_port;
-use pgherd_types::postgres::{SeenSlot, WalSender};
+use pgherd_types::postgres::{Connections, SeenSlot, WalSender};
 use pgherd_types::{Lsn, RunningServer, SyncReport, Timeline, WalRetention, Xid};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -57,6 +57,17 @@ pub(crate) fn running(row: &SimpleQueryRow) -> Option<RunningServer> {
         replay_stall: None,
         is_broken: false,
         replication_limits: None,
+        connections: connections(row),
+        standby_clusters: Vec::new(),
+    })
+}
+
+fn connections(row: &SimpleQueryRow) -> Option<Connections> {
+    let number = |name: &str| row.get(name)?.parse().ok();
+    Some(Connections {
+        used: number("connections")?,
+        max: number("max_connections")?,
+        reserved: number("reserved_connections")?,
     })
 }
 

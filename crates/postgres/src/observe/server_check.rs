@@ -4,25 +4,30 @@
 //! fail, because PostgreSQL would log each attempt. In doubt it reports nothing.
 
 mod access_rules;
+mod certificates;
+mod checkpoints;
 mod passwords;
 mod plugins;
 mod standby_feedback;
 mod wraparound;
 
 use crate::conditions::{
-    ARCHIVE_COMMAND_FAILING, FILE_INVALID, OUTPUT_PLUGIN_UNAVAILABLE, PASSWORD_INVALID,
-    PRE_PROMOTE_UNUSABLE, REPLICATION_NOT_ALLOWED, SETTING_OVERRIDDEN, STANDBY_FEEDBACK_FORCED,
-    WRAPAROUND_APPROACHING, WRAPAROUND_IMMINENT,
+    ARCHIVE_COMMAND_FAILING, CERTIFICATE_EXPIRING, CHECKPOINT_FAILING, FILE_INVALID,
+    OUTPUT_PLUGIN_UNAVAILABLE, PASSWORD_EXPIRING, PASSWORD_INVALID, PRE_PROMOTE_UNUSABLE,
+    REPLICATION_NOT_ALLOWED, SETTING_OVERRIDDEN, STANDBY_FEEDBACK_FORCED, WRAPAROUND_APPROACHING,
+    WRAPAROUND_IMMINENT,
 };
 use crate::config_files::{cache_file, overrides};
 use crate::server::Postgres;
 use crate::server::control_data::has_signal_file;
 use crate::server::scripts::is_executable;
+use crate::server::server_log::LogPosition;
 use crate::server::session::{self, Session};
 use crate::settings::options::PostgresOptions;
 use crate::settings::server_config::ServerConfig;
 use crate::sql::queries;
 use crate::sql::server_facts::{self, ServerFacts};
+use parking_lot::Mutex;
 use pgherd_conditions::{Finding, Kind};
 use pgherd_dynamic_config::DynamicConfig;
 use pgherd_process::task::spawn_blocking;
@@ -41,10 +46,13 @@ const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(4);
 /// Keeps the check out of the way of a start, a promotion or a series of reloads.
 const SETTLING_TIME: Duration = Duration::from_secs(2);
 
-static KINDS: [&Kind; 10] = [
+static KINDS: [&Kind; 13] = [
     &ARCHIVE_COMMAND_FAILING,
+    &CERTIFICATE_EXPIRING,
+    &CHECKPOINT_FAILING,
     &FILE_INVALID,
     &OUTPUT_PLUGIN_UNAVAILABLE,
+    &PASSWORD_EXPIRING,
     &PASSWORD_INVALID,
     &PRE_PROMOTE_UNUSABLE,
     &REPLICATION_NOT_ALLOWED,
@@ -124,7 +132,7 @@ fn record(server: &Postgres, found: &[Finding]) {
 async fn run(server: Arc<Postgres>, replication: watch::Receiver<Replication>) {
     let requested = &server.findings.check_requested;
     let (mut known, mut parameter_files) = (Vec::new(), ParameterFiles::default());
-    let mut reloads = 0;
+    let (mut reloads, history) = (0, Arc::default());
     loop {
         sleep(SETTLING_TIME).await;
         // This check also serves a request that is already pending.
@@ -142,6 +150,8 @@ async fn run(server: Arc<Postgres>, replication: watch::Receiver<Replication>) {
             config: server.config(),
             archive_is_suspended: server.archive_is_suspended(),
             needs_standby_feedback: server.needs_standby_feedback(&server.config()),
+            agent: Some(server.clone()),
+            history: Arc::clone(&history),
         };
         match check(inputs, replication, &mut parameter_files).await {
             Ok(problems) => {
@@ -172,6 +182,16 @@ struct Inputs {
     config: ServerConfig,
     archive_is_suspended: bool,
     needs_standby_feedback: bool,
+    /// `None` outside the agent.
+    agent: Option<Arc<Postgres>>,
+    history: Arc<Mutex<History>>,
+}
+
+/// What the blocking part of one check leaves for the next.
+#[derive(Default)]
+struct History {
+    checkpoints: checkpoints::Checkpoints,
+    tls_files: certificates::LoadedFiles,
 }
 
 /// Runs the agent's check in another process, which needs no running agent.
@@ -182,6 +202,8 @@ pub async fn check_server(options: PostgresOptions) -> Result<Vec<Finding>, SqlE
         // Only the agent knows. `doctor` has a more detailed check of the archiver.
         archive_is_suspended: true,
         needs_standby_feedback: false,
+        agent: None,
+        history: Arc::default(),
         options: Arc::new(options),
     };
     let replication = Replication {
@@ -202,7 +224,7 @@ async fn check(
     // Not the monitoring connection: reading `pg_file_settings` changes a session's `pending_restart`.
     let session = Session::open(options, &address, session::STATEMENT_TIMEOUT).await?;
     let rewind = options.rewind.as_ref().unwrap_or(&options.superuser);
-    let roles = [&options.replication, rewind].map(|it| options.user_of(it));
+    let roles = [&options.superuser, &options.replication, rewind].map(|it| options.user_of(it));
     let facts = server_facts::read(&session, &roles).await?;
     let mut problems = wraparound::check(&session).await?;
     if let Some(facts) = &facts {
@@ -245,6 +267,15 @@ fn evaluate(
     if facts.archiver_is_stuck && server.options.backup.is_none() && !server.archive_is_suspended {
         let text = err!("WAL archiving is failing");
         problems.push(Finding::new(&ARCHIVE_COMMAND_FAILING, "", text));
+    }
+    let history = &mut *server.history.lock();
+    if let Some(log_end) = server.agent.as_deref().map(LogPosition::end) {
+        let (checkpoint, in_recovery) = (&facts.checkpoint, replication.in_recovery);
+        problems.extend(history.checkpoints.check(checkpoint, in_recovery, log_end));
+    }
+    problems.extend(certificates::check(server, facts, &mut history.tls_files));
+    if !replication.in_recovery {
+        problems.extend(passwords::expiring(server, facts));
     }
     problems.extend(plugins::check(server, replication, facts));
     problems.extend(plugins::preload_errors(server, preloaded_libraries, facts));

@@ -23,7 +23,7 @@ use pgherd_sql_client::connection::default_socket_directory;
 use pgherd_types::{DataDirectory, Error, Upstream, bail};
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::FileExt;
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -334,7 +334,7 @@ pub(crate) fn spawn(
     command.stdout(log).stderr(copy).current_dir(dir);
     let (pid, exit) = match orphan::is_needed() {
         true => orphan::spawn(command, dir)?,
-        false => spawn_child(command)?,
+        false => spawn_child(server, command)?,
     };
     *server.findings.spawned_pid.lock() = Some(pid);
     Ok(Spawned {
@@ -344,7 +344,7 @@ pub(crate) fn spawn(
     })
 }
 
-fn spawn_child(mut command: Command) -> Outcome<(i32, PidFd)> {
+fn spawn_child(server: &Postgres, mut command: Command) -> Outcome<(i32, PidFd)> {
     let mut child = command
         .spawn()
         .tried(|| "spawn postgres through setsid (util-linux)".to_owned())?;
@@ -356,9 +356,13 @@ fn spawn_child(mut command: Command) -> Outcome<(i32, PidFd)> {
     let reaper = std::thread::Builder::new()
         .name("reaper".to_owned())
         .stack_size(256 << 10);
-    reaper
-        .spawn(move || drop(child.wait()))
-        .tried(|| "start a thread".to_owned())?;
+    let last_signal = server.findings.fatal_signal.clone();
+    let reap = move || {
+        if let Some(signal) = child.wait().ok().and_then(|status| status.signal()) {
+            *last_signal.lock() = Some((pid, signal));
+        }
+    };
+    reaper.spawn(reap).tried(|| "start a thread".to_owned())?;
     Ok((pid, exit?))
 }
 

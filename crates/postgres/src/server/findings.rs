@@ -7,9 +7,9 @@ use crate::server::server_log::LogPosition;
 use parking_lot::Mutex;
 use pgherd_postmaster::Postmaster;
 use pgherd_sql_client::error::SqlError;
-use pgherd_types::{Lsn, Timeline};
+use pgherd_types::{Lsn, StandbyClusterReport, Timeline};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 use tokio::sync::Notify;
@@ -41,6 +41,11 @@ pub(crate) struct Findings {
     pub archiving: Mutex<Option<Postmaster>>,
     /// Outdates the last result of `observe/server_check.rs`.
     pub check_requested: Notify,
+    /// The last postmaster that this agent started and that a signal terminated: its pid, and the
+    /// signal.
+    pub fatal_signal: Arc<Mutex<Option<(i32, i32)>>>,
+    /// The last result of `observe/standby_clusters.rs`.
+    pub standby_clusters: Mutex<Vec<StandbyClusterReport>>,
     /// Counts the reloads, each of which repeats the check of the host.
     pub reloads: std::sync::atomic::AtomicU64,
 }

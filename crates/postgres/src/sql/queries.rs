@@ -41,6 +41,10 @@ SELECT pg_is_in_recovery() AS in_recovery,
   {slots} AS slots,
   (SELECT json_agg(w) FROM (SELECT pid, backend_type, wait_event FROM pg_stat_get_activity(NULL) WHERE wait_event_type = 'IO'
      AND wait_event ~* '^(WAL|DataFile|ControlFile|SLRU).*(Write|Sync|Flush|Extend)' ORDER BY pid LIMIT 20) AS w) AS writes,
+  (SELECT count(*) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'client backend') AS connections,
+  current_setting('max_connections') AS max_connections,
+  current_setting('superuser_reserved_connections')::int
+    + COALESCE(current_setting('reserved_connections', true)::int, 0) AS reserved_connections,
   current_setting('synchronous_standby_names') AS sync_names,
   current_setting('synchronous_commit') AS sync_commit,
   CASE WHEN current_setting('synchronous_standby_names') <> '' THEN

@@ -26,6 +26,8 @@ SELECT json_build_object(
       'address', COALESCE(address, ''), 'netmask', netmask, 'method', auth_method)
     FROM rules WHERE type <> 'local' AND auth_method <> 'reject' AND error IS NULL),
   'roles', ARRAY(SELECT json_build_object('name', rolname, 'has_expired', (rolvaliduntil < now()) IS TRUE,
+      'expires_soon_at', CASE WHEN rolvaliduntil BETWEEN now() AND now() + interval '30 days'
+        THEN to_char(rolvaliduntil AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS UTC') END,
       'md5', CASE WHEN rolpassword LIKE 'md5%' THEN rolpassword END,
       'scram', CASE WHEN part[1] = 'SCRAM-SHA-256' THEN json_build_object('iterations', part[2],
         'salt', encode(decode(part[3], 'base64'), 'hex'), 'stored_key', encode(decode(part[4], 'base64'), 'hex')) END)
@@ -35,6 +37,12 @@ SELECT json_build_object(
     'slots', ARRAY(SELECT slot_name FROM pg_replication_slots),
   'allowed_plugins', (SELECT current_setting('output_plugin_libraries', true) WHERE NOT EXISTS
     (SELECT FROM pg_db_role_setting WHERE setconfig::text LIKE '%output_plugin_libraries=%')),
+  'checkpoint', (SELECT json_build_object('location', checkpoint_lsn,
+      'checkpointer', (SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'),
+      'timeout_s', extract(epoch FROM current_setting('checkpoint_timeout')::interval)::bigint,
+      'next_xid', txid_snapshot_xmax(txid_current_snapshot())) FROM pg_control_checkpoint()),
+  'tls', CASE WHEN current_setting('ssl')::bool THEN json_build_object(
+      'ca_file', current_setting('ssl_ca_file'), 'crl_file', current_setting('ssl_crl_file')) END,
   'library_path', current_setting('dynamic_library_path'),
   'library_directory', (SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'))";
 
@@ -52,9 +60,29 @@ pub(crate) struct ServerFacts {
     pub slots: Vec<String>,
     /// `None` if this release has no such list, or if the list depends on the role or database.
     pub allowed_plugins: Option<String>,
+    pub checkpoint: Checkpoint,
+    /// `None` if `ssl` is off.
+    pub tls: Option<TlsFiles>,
     pub library_path: String,
     /// The value of `$libdir`.
     pub library_directory: String,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Checkpoint {
+    /// The LSN of the last completed checkpoint or restartpoint.
+    pub location: String,
+    pub checkpointer: Option<i32>,
+    pub timeout_s: u64,
+    /// Advances when a transaction with an ID ends.
+    pub next_xid: u64,
+}
+
+/// Empty if unset.
+#[derive(Deserialize)]
+pub(crate) struct TlsFiles {
+    pub ca_file: String,
+    pub crl_file: String,
 }
 
 #[derive(Deserialize)]
@@ -70,6 +98,8 @@ pub(crate) struct AccessRule {
 pub(crate) struct Role {
     pub name: String,
     pub has_expired: bool,
+    /// `VALID UNTIL`, if that is within the next 30 days.
+    pub expires_soon_at: Option<String>,
     pub md5: Option<String>,
     pub scram: Option<Scram>,
 }

@@ -3,7 +3,7 @@
 
 use super::access_rules::{MemberRules, REPLICATION};
 use super::{Finding, Inputs};
-use crate::conditions::PASSWORD_INVALID;
+use crate::conditions::{PASSWORD_EXPIRING, PASSWORD_INVALID};
 use crate::server::session::from_hex;
 use crate::sql::server_facts::{Role, Scram, ServerFacts};
 use pgherd_types::err;
@@ -45,6 +45,24 @@ pub(super) fn check(server: &Inputs, rules: &MemberRules<'_>, facts: &ServerFact
             Some(Finding::new(&PASSWORD_INVALID, key, text))
         });
     problems.collect()
+}
+
+/// `VALID UNTIL` restricts only authentication by password.
+pub(super) fn expiring(server: &Inputs, facts: &ServerFacts) -> Vec<Finding> {
+    let options = &server.options;
+    let logins = [&options.superuser, &options.replication];
+    let logins = logins.into_iter().chain(&options.rewind);
+    let users: Vec<_> = logins
+        .filter(|it| it.password.is_some())
+        .map(|it| options.user_of(it))
+        .collect();
+    let finding = |role: &Role| {
+        let (user, at) = (&role.name, role.expires_soon_at.as_ref()?);
+        let text = err!("the password of role {user}, which pgherd uses, expires at {at}");
+        Some(Finding::new(&PASSWORD_EXPIRING, user, text))
+    };
+    let used = facts.roles.iter().filter(|it| users.contains(&it.name));
+    used.filter_map(finding).collect()
 }
 
 /// `None` if that is unknown.
