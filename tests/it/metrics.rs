@@ -164,6 +164,8 @@ fn metrics_and_health_checks_of_a_leader_before_and_after_losing_etcd() {
     node.heal_etcd();
     await_metric(node, "pgherd_leader", |leads| leads == 1.0);
     assert_eq!(node.check("/primary"), Some(200));
+    let crash = metric(node, "pgherd_condition", "postgres_crashed");
+    assert_eq!(crash, None, "a fence is no crash");
     await_metric(node, "pgherd_dcs_lost_seconds", |lost| lost == 0.0);
     assert_eq!(
         metric(node, "pgherd_failovers_total", ""),
