@@ -269,3 +269,27 @@ fn a_former_primary_archives_its_wal_once_the_archive_returns() {
         (is_archived(&waiting[0]) && !is_reported()).then_some(())
     });
 }
+
+/// After a promotion, PostgreSQL would archive an unmarked segment again, which the archive refuses.
+#[test]
+fn a_clone_has_marked_the_wal_of_its_base_backup_as_archived() {
+    // pg_basebackup omits the last mark only if it stops before the end of that segment.
+    let script = r#""$real" "$@" && rm -f "$2"/pg_wal/archive_status/*.done"#;
+    let without_marks = |node: &Node| replace_program_of(node, "pg_basebackup", script);
+    let cluster = archiving_cluster(options(), without_marks);
+    let primary = cluster.await_primary();
+    let archive = node_file(&cluster.nodes[primary], "archive");
+    let wal = cluster.nodes[1 - primary].data_dir().join("pg_wal");
+    let names = std::fs::read_dir(archive)
+        .expect("list the archive")
+        .flatten();
+    let copied = names
+        .map(|file| file.file_name())
+        .filter(|name| wal.join(name).exists());
+    let marks = copied.map(|name| wal.join("archive_status").join(name).with_extension("done"));
+    let marks = Vec::from_iter(marks);
+    assert!(
+        !marks.is_empty() && marks.iter().all(|mark| mark.exists()),
+        "{marks:?}"
+    );
+}

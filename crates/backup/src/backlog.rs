@@ -60,11 +60,7 @@ pub fn protect(server: &Postgres) -> Outcome<()> {
     }
     for name in unarchived_wal::waiting(server) {
         if owner(server)? == Owner::Agent {
-            unarchived_wal::save(
-                server,
-                &server.options.data_dir.join("pg_wal").join(&name),
-                &name,
-            )?;
+            unarchived_wal::save_ready(server, &name)?;
         }
     }
     Ok(())

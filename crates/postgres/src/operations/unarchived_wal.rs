@@ -13,6 +13,7 @@ use crate::data_dir::wal_files::WalFiles;
 use crate::operations::{ready_wal, shell};
 use crate::process::error::{Outcome, Tried};
 use crate::repository::path_argument;
+use crate::server::file_modes::write_server_file;
 use crate::server::state_dir::make_parents;
 use crate::server::{Postgres, archive_status, files};
 use crate::settings::backup::UNARCHIVED;
@@ -82,14 +83,21 @@ pub fn save(server: &Postgres, file: &Path, name: &str) -> Outcome<()> {
     }
 }
 
+/// Preserves a file from `waiting`. The agent may have archived it since it was listed.
+pub fn save_ready(server: &Postgres, name: &str) -> Outcome<()> {
+    let data_dir = &server.options.data_dir;
+    save(server, &data_dir.join("pg_wal").join(name), name)?;
+    match files::exists(&archive_status::path(data_dir, name, "done"))? {
+        true => remove_entry(&dir(server).join(name)),
+        false => Ok(()),
+    }
+}
+
 /// Called before the data directory of a stopped server is changed, or started as a standby. Returns
 /// whether the agent will archive all waiting segments.
 pub fn save_waiting(server: &Postgres) -> bool {
     stop_background_archiver(server);
-    let (names, wal) = (waiting(server), server.options.data_dir.join("pg_wal"));
-    let saved = names
-        .iter()
-        .try_for_each(|name| save(server, &wal.join(name), name));
+    let saved = (waiting(server).iter()).try_for_each(|name| save_ready(server, name));
     saved.inspect_err(|e| log::warn!("{e}")).is_ok() && can_archive(server)
 }
 
@@ -101,12 +109,27 @@ pub fn return_waiting(server: &Postgres) {
     }
 }
 
-/// A rewind or a custom clone also copies the segments that wait on its source. If the agent archived
-/// them first, the user's command could refuse them there forever.
+/// Marks the WAL that a clone or a rewind has copied as archived, because its source archives it. The
+/// user's command may refuse a file that it already has, which would block one of the archivers.
 pub fn leave_copied_to_source(server: &Postgres) -> Outcome<()> {
-    let mut copied = waiting(server);
-    copied.retain(|name| server.options.backup.is_none() && !dir(server).join(name).exists());
-    (copied.iter()).try_for_each(|name| archive_status::mark_done(&server.options.data_dir, name))
+    if server.options.backup.is_some() || !can_archive(server) {
+        return Ok(());
+    }
+    let (data_dir, wal) = (&server.options.data_dir, WalFiles::of(&server.options)?);
+    let segments = wal
+        .written()?
+        .into_iter()
+        .map(|(timeline, number)| wal.name(timeline, number));
+    for name in segments.chain(archive_status::ready(data_dir)) {
+        let done = archive_status::path(data_dir, &name, "done");
+        if !files::exists(&dir(server).join(&name))? {
+            archive_status::mark_done(data_dir, &name)?;
+            if !files::exists(&done)? {
+                write_server_file(data_dir, &done, "", server.options.run_as)?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// pgBackRest's asynchronous processes outlive the server, and could read a half-written segment.
