@@ -9,7 +9,7 @@ use crate::peer_prober::fetch;
 use actix::{Actor, Context, Handler, ResponseFuture};
 use futures_util::future::{FutureExt, LocalBoxFuture, Shared, join_all, ready};
 use pgherd_clock::boottime;
-use pgherd_messages::member_survey::{PROBE_TIMEOUT, Probe, Survey, SurveyMembers};
+use pgherd_messages::member_survey::{PROBE_TIMEOUT, Probe, Survey, SurveyMembers, SurveyTarget};
 use pgherd_types::{Error, Instant, MemberName, PeerResponse, err};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -28,7 +28,7 @@ const MEMBERS_MAX: usize = 64;
 type Dated = (Instant, Probe);
 
 struct Probed {
-    api_url: String,
+    target: SurveyTarget,
     previous: Option<Dated>,
     latest: Shared<LocalBoxFuture<'static, Dated>>,
 }
@@ -68,16 +68,16 @@ impl MemberSurveyor {
     fn survey(&mut self, wanted: SurveyMembers, now: Instant) -> ResponseFuture<Survey> {
         let mut known = std::mem::take(&mut self.members);
         let mut results = Vec::new();
-        for (name, api_url) in wanted.0.into_iter().take(MEMBERS_MAX) {
-            let probed = match known.remove(&name).filter(|it| it.api_url == api_url) {
+        for (name, target) in wanted.0.into_iter().take(MEMBERS_MAX) {
+            let probed = match known.remove(&name).filter(|it| it.target == target) {
                 Some(probed) if !probed.is_outdated(now) => probed,
                 outdated => {
-                    let probe = probe(self.client.clone(), name.clone(), api_url.clone());
+                    let probe = probe(self.client.clone(), name.clone(), target.api_url.clone());
                     let latest = probe.boxed_local().shared();
                     // The probe must finish even if no request waits for it.
                     actix::spawn(latest.clone());
                     Probed {
-                        api_url,
+                        target,
                         previous: outdated.and_then(|it| it.latest.peek().cloned()),
                         latest,
                     }
@@ -124,7 +124,11 @@ mod tests {
         let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/patroni", frozen.local_addr().unwrap());
         let name = MemberName::from("pg1");
-        let wanted = || SurveyMembers([(name.clone(), url.clone())].into());
+        let target = SurveyTarget {
+            api_url: url,
+            ..SurveyTarget::default()
+        };
+        let wanted = || SurveyMembers([(name.clone(), target.clone())].into());
         let mut surveyor = MemberSurveyor::new(SharedPeers::default());
         let latest = |surveyor: &MemberSurveyor| surveyor.members[&name].latest.clone();
 

@@ -14,8 +14,8 @@ use pgherd_assessment::prediction::losses;
 use pgherd_assessment::site_loss::leader_site;
 use pgherd_assessment::summary::{Inputs, summary};
 use pgherd_messages::explain::RequestExplanation;
-use pgherd_messages::member_survey::{PROBE_TIMEOUT, Probe, Survey, SurveyMembers};
-use pgherd_types::{NodeStatus, err};
+use pgherd_messages::member_survey::{PROBE_TIMEOUT, Probe, Survey, SurveyMembers, SurveyTarget};
+use pgherd_types::{MemberDoc, NodeStatus, err};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -85,7 +85,16 @@ fn other_members(status: &NodeStatus) -> SurveyMembers {
     SurveyMembers(
         members
             .filter(|member| member.name != status.name)
-            .filter_map(|member| Some((member.name.clone(), member.doc.api_url.clone()?)))
+            .filter_map(|member| Some((member.name.clone(), target(&member.doc)?)))
             .collect(),
     )
+}
+
+fn target(doc: &MemberDoc) -> Option<SurveyTarget> {
+    Some(SurveyTarget {
+        api_url: doc.api_url.clone()?,
+        state: doc.state.clone(),
+        role: doc.role,
+        is_streaming: doc.is_streaming(),
+    })
 }
