@@ -81,7 +81,8 @@ fn unused_tokens(cluster: &Cluster, machines: &Machines) -> Vec<MemberName> {
     unused.cloned().collect()
 }
 
-/// The leader removes the machines whose tokens are withdrawn.
+/// The leader removes the machines whose tokens are withdrawn, once the rotation can no longer fail
+/// without changing a secret.
 pub(super) fn withdraw_tokens(
     view: &View,
     cluster: &Cluster,
@@ -94,7 +95,9 @@ pub(super) fn withdraw_tokens(
             record.mark_removed();
         }
     }
-    (view.leads(now) && records != cluster.records).then_some(DcsWrite::Records(records))
+    let has_begun = rotation.phase > RotationPhase::Distributing;
+    (has_begun && view.leads(now) && records != cluster.records)
+        .then_some(DcsWrite::Records(records))
 }
 
 pub(super) fn advance(rotation: &Rotation, result: PhaseResult) -> Rotation {
