@@ -115,6 +115,9 @@ fn standby(
     let reason = published.unwrap_or_else(|| match decide(&assumed, now).reason {
         // The member's next action does not explain why it is not a candidate.
         Reason::StartingAsSecondary => ineligible(&err!("PostgreSQL is not running")),
+        Reason::WaitingForLeaderToBootstrap => {
+            ineligible(&err!("it has no complete data directory"))
+        }
         reason => reason,
     });
     let could_lead = match reason {
