@@ -49,22 +49,11 @@ fn of_replication(observed: &Observed, local_commits: &[LocalCommits]) -> Verdic
         let names = survivors.iter().map(|member| (&member.key.name).into());
         have_all_commits(key, &names.collect())
     });
+    if let Some(doubt) = doubt(observed, &survivors).filter(|_| is_complete) {
+        return Verdict::new(Level::Warning, Answer::Unknown, doubt);
+    }
     let listed = names(survivors).join(", ");
     match observed.serving_leader() {
-        _ if is_complete && observed.is_outdated => {
-            let (me, store) = (&observed.status.name, &observed.status.store);
-            let text = format!("{me} cannot reach {store}; check another member");
-            Verdict::new(Level::Warning, Answer::Unknown, text)
-        }
-        _ if is_complete
-            && observed
-                .members
-                .iter()
-                .any(|member| member.key.doc.dcs_rollback.is_some()) =>
-        {
-            let text = format!("{} has gone back in time", observed.status.store);
-            Verdict::new(Level::Warning, Answer::Unknown, text)
-        }
         Some(_) if is_complete => safe(&format!("commits are replicated synchronously ({listed})")),
         None if is_complete => safe(&format!(
             "every acknowledged commit is available ({listed})"
@@ -88,6 +77,24 @@ fn of_replication(observed: &Observed, local_commits: &[LocalCommits]) -> Verdic
              recovery of the store can lose data",
         ),
     }
+}
+
+/// Why the keys may no longer describe these members.
+fn doubt(observed: &Observed, survivors: &[&ObservedMember]) -> Option<String> {
+    let (me, store) = (&observed.status.name, &observed.status.store);
+    if observed.is_outdated {
+        return Some(format!("{me} cannot reach {store}; check another member"));
+    }
+    if (observed.members.iter()).any(|member| member.key.doc.dcs_rollback.is_some()) {
+        return Some(format!("{store} has gone back in time"));
+    }
+    let unseen = survivors
+        .iter()
+        .find(|member| member.reported().is_none())?;
+    Some(format!(
+        "{me} could not read the status of {}",
+        unseen.name()
+    ))
 }
 
 /// The members of the `sync` key that would still be running if the primary failed now. The key says

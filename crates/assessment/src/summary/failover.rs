@@ -151,7 +151,10 @@ fn no_successor(observed: &Observed, prediction: &Explanation) -> Error {
             _ if observed.sync_key().is_some() && member.is_some_and(is_asynchronous) => {
                 format!("{name} is not a synchronous standby")
             }
-            _ => format!("{name}: {}", predicted.reason.text),
+            _ => {
+                let reason = Error::from_wire(&predicted.reason.text.to_string());
+                format!("{name}: {}", reason.cause())
+            }
         }
     };
     let causes: Vec<_> = prediction.members.iter().map(cause).collect();

@@ -12,7 +12,7 @@ use crate::synchronous::awaited;
 use pgherd_api::probe::Probe;
 use pgherd_api::summary::Level::{Critical, Warning};
 use pgherd_api::summary::{Answer, Level, Problem, Verdict};
-use pgherd_types::{Error, Lag, SyncMode, err};
+use pgherd_types::{Error, Lag, Role, SyncMode, err};
 use std::cmp::Reverse;
 
 /// The most severe first.
@@ -75,7 +75,16 @@ pub fn verdict(observed: &Observed, problems: &[Problem]) -> Verdict {
 }
 
 fn split_brain(observed: &Observed) -> Option<Problem> {
-    let members = observed.members.iter();
+    // Responses are of different moments. A former primary updates its key before it steps down.
+    let has_stepped_down = |member: &ObservedMember| {
+        let doc = &member.key.doc;
+        let is_primary = doc.role == Some(Role::Primary) && doc.is_running();
+        !is_primary && !member.is_leader && !member.has_lost_dcs()
+    };
+    let members = observed
+        .members
+        .iter()
+        .filter(|member| !has_stepped_down(member));
     let primaries = names(members.filter(|member| member.is_primary() == Some(true)));
     (primaries.len() > 1).then(|| {
         let primaries = primaries.join(" and ");
@@ -159,9 +168,10 @@ fn replication(observed: &Observed, member: &ObservedMember) -> Option<Problem> 
     }
     if member.is_leader {
         let source = observed.status.settings.standby_cluster.as_ref()?;
-        let is_cut_off = source.host.is_some() && member.replication_state() != Some("streaming");
+        let is_disconnected =
+            source.host.is_some() && member.replication_state() != Some("streaming");
         let text = err!("the standby leader {name} is not streaming WAL from its source");
-        return problem("not_streaming", text).filter(|_| is_cut_off);
+        return problem("not_streaming", text).filter(|_| is_disconnected);
     }
     // Without a leader no replica streams, and that is no separate problem.
     observed.serving_leader()?;

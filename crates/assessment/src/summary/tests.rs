@@ -188,7 +188,6 @@ fn the_failover_time_depends_on_the_members_the_timeout_and_the_granted_ttl() {
 #[test]
 fn each_problem_has_an_id_and_a_level() {
     let stopped = || json!({"state": "stopped"});
-    let primary = || json!({"role": "primary"});
     let no_dcs = json!({"role": "primary", "pgherd": {"dcs_lost_ms": 1}});
     let mut failsafe = no_dcs.clone();
     failsafe["failsafe_mode_is_active"] = json!(true);
@@ -197,7 +196,6 @@ fn each_problem_has_an_id_and_a_level() {
         ("pg1", stopped(), "not_running", Critical),
         ("pg3", stopped(), "not_running", Warning),
         ("pg1", json!({}), "not_promoted", Critical),
-        ("pg3", primary(), "multiple_primaries", Critical),
         ("pg3", idle, "not_streaming", Warning),
         ("pg1", no_dcs, "dcs_unreachable", Critical),
         ("pg1", failsafe, "dcs_unreachable", Warning),
@@ -210,6 +208,30 @@ fn each_problem_has_an_id_and_a_level() {
     assert_eq!(ids(&case.summary()), ["no_leader"]);
     case.status.cluster = None;
     assert_eq!(of(&case.summary().health), (Critical, Unknown));
+}
+
+#[test]
+fn an_outdated_response_of_a_former_primary_is_no_split_brain() {
+    let mut case = Case::new().reports("pg3", json!({"role": "primary"}));
+    assert_eq!(ids(&case.summary()), [""; 0]);
+    let member = case.cluster().members.get_mut(&"pg3".into()).unwrap();
+    member.doc.role = Some(pgherd_types::Role::Primary);
+    let summary = case.summary();
+    assert_eq!(
+        (ids(&summary)[0], summary.level),
+        ("multiple_primaries", Critical)
+    );
+}
+
+#[test]
+fn the_hint_of_one_member_does_not_become_that_of_the_cluster() {
+    let mut case = Case::new();
+    case.reasons = [("pg2", "too few votes; hint: start more"), ("pg3", "lag")];
+    let text = case.summary().failover.text.to_string();
+    assert_eq!(
+        text,
+        "no replica can take over (pg2: too few votes; pg3: lag)"
+    );
 }
 
 #[test]
