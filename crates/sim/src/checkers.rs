@@ -10,7 +10,7 @@
 //! # Exemptions for operator actions
 //!
 //! - Deleting the leader key: S1 to S3 and S5, for `ttl`.
-//! - Maintenance mode: S1, S3 and S5 for a primary without a valid leader lock, until shortly after
+//! - Maintenance mode: S1, S3, S5 and A4 for a primary without a valid leader lock, until shortly after
 //!   its agent has seen the mode end.
 //! - A manual failover to a named member: S3, S5 and durability, for three times `ttl` after the
 //!   request and after the start of its election. Lost commits are counted.
@@ -30,7 +30,7 @@
 //!   on its timeline.
 //! - A restored node has not caught up yet: S5 for this node, for a leader that its vote has
 //!   elected, and for the votes of both, because the `sync` key cannot describe a disk that goes
-//!   back in time. S3 still applies.
+//!   back in time. S3 still applies, and so does A1 while the DCS shows the lost WAL.
 //! - After a restore, no eligible member is known to have the lost WAL: L1, and the run ends. Only
 //!   an operator may accept the data loss.
 //! - etcd revokes the lease of a standby leader whose term the next leader has not seen: S1 for the

@@ -120,11 +120,18 @@ impl World {
 
     fn statement_exemption(&self, n: usize, claim: Claim) -> Option<Exemption> {
         let is_uninformed = self.evidence(n).dcs_is_lost || !self.net.both(End::Node(n), End::Etcd);
+        let nodes = || 0..self.nodes.len();
+        let has_undetectable_restore = nodes().any(|m| self.nodes[m].lost_by_restore.is_some())
+            && !nodes().any(|m| self.lacks_published_wal(m));
         match claim {
             Claim::Replica(_) if is_uninformed => Some(Exemption::IsolatedReplica),
             Claim::NoDataLoss if self.checks.guarantee.key_is_restored => {
                 Some(Exemption::RestoredSyncKey)
             }
+            Claim::NoDataLoss if has_undetectable_restore => Some(Exemption::RestoredVoter),
+            Claim::WritesFail => nodes()
+                .filter(|m| self.nodes[*m].pg.writable)
+                .find_map(|m| self.split_brain_exemption(m)),
             _ => None,
         }
     }
