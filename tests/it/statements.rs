@@ -89,7 +89,7 @@ fn replay_lag_blocked_commits_and_a_forgotten_drain_are_problems() {
     let startup = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'";
     let replay = Frozen::process(standby, startup);
     leader.sql("SELECT pg_logical_emit_message(true, 'test', repeat('x', 20 << 20))");
-    assert!(await_problem(leader, "lagging").contains("in WAL replay"));
+    await_status(&cluster, primary, (1, "WARNING"), " MB in WAL replay");
     drop(replay);
     await_ok();
 

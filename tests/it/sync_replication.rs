@@ -573,6 +573,10 @@ fn a_warm_standby_that_reconnects_to_an_idle_primary_stays_synchronous() {
         (streams && sync_standbys(&cluster) == ["pg2"]).then_some(())
     });
     assert!(standby.try_sql("SELECT 1").is_err(), "pg2 is a hot standby");
+    eventually(PATIENCE, "the log has the return of the standby", || {
+        let (_, change) = primary.events_since(0, "sync.changed").pop()?;
+        (change["to"]["standbys"] == json!(["pg2"])).then_some(())
+    });
 
     let mark = primary.log_mark();
     let former = primary.sql("SELECT pid FROM pg_stat_replication").remove(0);

@@ -210,6 +210,7 @@ prop_compose! {
             database: Some("db".into()),
             plugin: Some("pgoutput".into()),
             lost,
+            confirmed: Some(Lsn(1)),
             ..SeenSlot::default()
         };
         RunningServer {
