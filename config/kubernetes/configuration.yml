@@ -47,3 +47,4 @@ data:
         postgresql:
           use_pg_rewind: true
           parameters: {"cron.use_background_workers":"on","hot_standby_feedback":"on","password_encryption":"scram-sha-256","restart_after_crash":"off"}
+    log: {"deduplicate_heartbeat_logs":true}
