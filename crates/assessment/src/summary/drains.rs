@@ -28,14 +28,14 @@ fn text(name: &MemberName, state: &str) -> Error {
     )
 }
 
-pub fn problems<'a>(observed: &'a Observed) -> impl Iterator<Item = Problem> {
+pub fn problems(observed: &Observed) -> impl Iterator<Item = Problem> {
     drained(observed).filter_map(|(name, hours)| {
         let text = text(name, &format!("has been drained for {} hours", hours?));
         Some(Problem::new("drain_forgotten", Level::Warning, text).of(name.as_str()))
     })
 }
 
-pub fn advice<'a>(observed: &'a Observed) -> impl Iterator<Item = Advice> {
+pub fn advice(observed: &Observed) -> impl Iterator<Item = Advice> {
     let recent = drained(observed).filter(|(_, hours)| hours.is_none());
     recent.map(|(name, _)| Advice {
         id: "member_drained".to_owned(),

@@ -152,7 +152,7 @@ fn no_successor(observed: &Observed, prediction: &Explanation) -> Error {
                 format!("{name} is not a synchronous standby")
             }
             _ => {
-                let reason = Error::from_wire(&predicted.reason.text.to_string());
+                let reason = Error::from_wire(predicted.reason.text.to_string());
                 format!("{name}: {}", reason.cause())
             }
         }
