@@ -121,8 +121,8 @@ pub fn has_abandoned_data(view: &View) -> bool {
         })
 }
 
-/// Whether this standby is not streaming, and is on another timeline than the primary without proof
-/// that its WAL is part of the history. Its end may be unknown, or its timeline pruned from `history`.
+/// Whether this standby is not streaming, and nothing proves that its WAL is part of the primary's
+/// history. Its end may be unknown, its timeline pruned from `history`, or its system another one.
 pub fn is_unverified(view: &View) -> bool {
     let unverified = || {
         let standby = view
@@ -141,7 +141,8 @@ pub fn is_unverified(view: &View) -> bool {
         });
         let is_continued = rows.into_iter().flatten().any(|row| row.timeline == ours);
         let is_verified = ours == theirs || (standby.position().is_some() && is_continued);
-        Some(!is_verified)
+        let is_foreign = matches!(cluster.initialize, Some(Initialize::Done(id)) if Some(id) != view.system_id());
+        Some(is_foreign || !is_verified)
     };
     unverified() == Some(true)
 }

@@ -103,3 +103,18 @@ fn only_wal_past_the_fork_is_abandoned_data() {
     assert!(has_abandoned_data(replica(), 501));
     assert!(has_abandoned_data(replica().unlocked(), 501));
 }
+
+#[test]
+fn a_standby_that_does_not_stream_needs_a_known_system_and_timeline() {
+    let is_unverified = |case: Case, streaming| {
+        let case = case.with_server(|server| {
+            (server.timeline, server.streaming) = (Some(Timeline(1)), streaming)
+        });
+        super::is_unverified(&case.build().0)
+    };
+    let led_on = |id| replica().with_member("b", |doc| doc.timeline = Some(Timeline(id)));
+    let foreign =
+        led_on(1).with_cluster(|cluster| cluster.initialize = Some(Initialize::Done(SystemId(5))));
+    assert!(!is_unverified(led_on(1), false) && !is_unverified(led_on(3), true));
+    assert!(is_unverified(led_on(3), false) && is_unverified(foreign, false));
+}
