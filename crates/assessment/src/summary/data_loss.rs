@@ -117,7 +117,12 @@ fn survivors<'a>(observed: &'a Observed<'a>) -> Vec<&'a ObservedMember<'a>> {
             && member.wal_end() < observed.cluster.status.optime
     };
     (observed.members.iter())
-        .filter(|member| !is_primary(member) && member.is_operational() && !has_lost_wal(member))
+        .filter(|member| {
+            !member.is_leader
+                && !is_primary(member)
+                && member.is_operational()
+                && !has_lost_wal(member)
+        })
         .filter(|member| key.has_member(&(&member.key.name).into()))
         .collect()
 }
