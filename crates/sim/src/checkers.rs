@@ -52,7 +52,8 @@
 //!   but the last primary, because the keys no longer show who has every commit.
 //! - etcd was restored and a member has lost its data: L1, and the run ends. That member may have
 //!   had the last commits.
-//! - A standby cannot read the DCS: A3, because it must serve queries during an outage of the DCS.
+//! - A standby cannot read the DCS, or has not yet read the current leader key: A3, because it must
+//!   serve queries during an outage of the DCS.
 //! - A member's timeline is not in the leader's history: L2 for this member, which may have the
 //!   only copy of those commits. This does not apply if the current leader skipped that timeline
 //!   in a synchronous election, which proves that it has no acknowledged commit.

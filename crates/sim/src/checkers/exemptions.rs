@@ -73,7 +73,7 @@ pub enum Exemption {
     PositionsAfterRollback,
     /// Slots: a consumer loses its position after a warning.
     UnsafeSlotWarning,
-    /// A3: the standby cannot read the DCS.
+    /// A3: the standby cannot read the DCS, or has not read the current leader key.
     IsolatedReplica,
 }
 
@@ -150,7 +150,7 @@ impl Exemption {
             Self::UnverifiableHolder => [0, 0, 0, 0, 0],
             Self::PositionsAfterRollback => [8, 0, 0, 0, 0],
             Self::UnsafeSlotWarning => [7, 7, 10, 0, 5],
-            Self::IsolatedReplica => [0, 0, 0, 0, 0],
+            Self::IsolatedReplica => [10, 6, 32, 2, 19],
         }
     }
 

@@ -119,7 +119,10 @@ impl World {
     }
 
     fn statement_exemption(&self, n: usize, claim: Claim) -> Option<Exemption> {
-        let is_uninformed = self.evidence(n).dcs_is_lost || !self.net.both(End::Node(n), End::Etcd);
+        let evidence = self.evidence(n);
+        let is_uninformed = evidence.dcs_is_lost
+            || evidence.leader != self.etcd.cluster.leader
+            || !self.net.both(End::Node(n), End::Etcd);
         let nodes = || 0..self.nodes.len();
         let has_undetectable_restore = nodes().any(|m| self.nodes[m].lost_by_restore.is_some())
             && !nodes().any(|m| self.lacks_published_wal(m));
