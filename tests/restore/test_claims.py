@@ -191,8 +191,9 @@ def test_a_switchover_during_the_expiry_does_not_fail_the_backup(cluster: Backup
 def test_a_new_primary_does_not_deny_the_backup(scratch_dir: Path, pgherd: Product) -> None:
     with BackupCluster(scratch_dir, pgherd, ASYNCHRONOUS, 2) as cluster:
         (successor,) = cluster.others(cluster.bootstrap())
+        cluster.wait_until_eligible(successor)
         successor.binaries.hold("info")
-        cluster.switch_over()
+        cluster.run("switchover", "--candidate", successor.name, "--force")
 
         def verdict() -> Config:
             return successor.rest.get("/summary").json()["backups"]
