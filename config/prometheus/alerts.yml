@@ -279,7 +279,7 @@ groups:
             unless on (scope, name, id) pgherd_store_problems
             unless on (scope, name, id) label_replace(pgherd_backup_problem, "id", "$1", "problem", "(.*)")
             unless (
-              pgherd_condition{id=~"member_warning|member_stuck|operation_failing|replay_paused|slot_warning"} and on (scope, name)
+              pgherd_condition{id=~"member_warning|member_stuck|operation_failing|postgres_crashed|replay_paused|slot_warning"} and on (scope, name)
               ALERTS{alertname=~"Postgres(Down|LoginRefused|Replica.*|SlotRetainsWal)|PgherdEtcd.*"}
             )
         for: 2m
