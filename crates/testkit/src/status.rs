@@ -38,18 +38,6 @@ pub fn primary() -> NodeStatus {
         ..standby_server()
     };
     NodeStatus {
-        awaits_reinitialization: false,
-        reinitialization: None,
-        operation: None,
-        is_fast_shutdown: false,
-        hands_over: false,
-        scheduled_restart: None,
-        failsafe_active: false,
-        watchdog_failed: false,
-        candidacy: Default::default(),
-        failsafe_ack_until: None,
-        slot_notes: Vec::new(),
-        safe_slots: Default::default(),
         name: "pg1".into(),
         role: Role::Primary,
         leader_until: Some(NOW + Duration::from_secs(10)),
