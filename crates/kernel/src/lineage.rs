@@ -107,8 +107,7 @@ pub fn precedes_restore(view: &View) -> bool {
 }
 
 /// Whether queries on this standby can see, now or after replay, commits that the cluster has
-/// abandoned. This is
-/// independent of any repair, which maintenance mode or the settings may prevent.
+/// abandoned. This is independent of any repair, which maintenance mode or the settings may prevent.
 pub fn has_abandoned_data(view: &View) -> bool {
     let standby = view.serving().filter(|server| server.in_recovery);
     view.cluster

@@ -185,7 +185,7 @@ fn start_own_replica(
     }
     config_files::set_standby_signal(server, dir, true)?;
     config_files::write(server, Recovery::Standby(upstream))?;
-    // The first restartpoint would remove them.
+    // The first restartpoint would remove the WAL that a former primary has not archived.
     if !unarchived_wal::waiting(server).is_empty() {
         unarchived_wal::save_waiting(server);
     }
