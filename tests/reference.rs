@@ -403,6 +403,7 @@ fn conditions() {
         pgherd_actors::conditions::server::ALL,
         pgherd_agent::conditions::ALL,
         pgherd_conditions::member_key::ALL,
+        pgherd_conditions::server::ALL,
         pgherd_dcs::conditions::ALL,
         pgherd_managed_store::conditions::ALL,
         pgherd_postgres::conditions::ALL,

@@ -35,15 +35,6 @@ pgherd_conditions::conditions! {
         delay_s: 15,
         impairs_primary: true,
     }
-    /// A parameter that affects applications differs from the leader's, or the member's certificate
-    /// lacks one of the leader's names.
-    SERVER_DIFFERS {
-        id: "server_differs",
-        severity: Warning,
-        remedy: "set the parameter with pgherd edit-config, and remove it from local files and ALTER SYSTEM",
-        delay_s: 15,
-        impairs_primary: true,
-    }
     /// A key of the configuration file that is usually the same on all members differs.
     SETTINGS_UNUSUAL {
         id: "settings_unusual",

@@ -39,31 +39,6 @@ pgherd_conditions::conditions! {
         remedy: "see the agent's log, and check watchdog.device and its permissions",
         is_logged: false,
     }
-    /// A replication slot is invalidated, so its consumer cannot resume.
-    SLOT_INVALIDATED {
-        id: "slot_invalidated",
-        severity: Critical,
-        remedy: "drop the slot with pg_drop_replication_slot(), and reinitialize its consumer",
-        is_logged: false,
-    }
-    /// A replication slot differs from its configuration, cannot exist on this server, awaits a
-    /// restart, or retains much WAL.
-    SLOT_WARNING {
-        id: "slot_warning",
-        severity: Warning,
-        remedy: "check the slot and its entry in slots",
-        delay_s: 5,
-        is_logged: false,
-    }
-    /// A standby's copy of a logical slot could not be used after a failover.
-    SLOT_UNSAFE {
-        id: "slot_unsafe",
-        severity: Warning,
-        remedy: "check that the slot's consumer is running and confirms its progress",
-        delay_s: 600,
-        impairs_primary: true,
-        is_logged: false,
-    }
     /// A standby's copy of a logical slot is invalidated, or would exceed the WAL budget.
     SLOT_COPY_LOST {
         id: "slot_copy_lost",
@@ -71,14 +46,6 @@ pgherd_conditions::conditions! {
         remedy: "let the slot's consumer catch up",
         delay_s: 5,
         impairs_primary: true,
-        is_logged: false,
-    }
-    /// A logical slot on the primary does not fail over, so its consumer would miss changes
-    /// after a leader change.
-    SLOT_NOT_REPLICATED {
-        id: "slot_not_replicated",
-        severity: Advice,
-        remedy: "run pgherd edit-config -s failover_consumer_slots=true, or list it in ignore_slots",
         is_logged: false,
     }
     /// A member has an unused logical slot that pgherd does not manage, usually from an earlier

@@ -1,10 +1,8 @@
 //! Logs each replication slot condition once, when it appears. The messages about unsafe and safe
 //! logical slots are Patroni's, because tools match them.
 
-use crate::conditions::node::{
-    SLOT_COPY_LOST, SLOT_INVALIDATED, SLOT_LEFT_BEHIND, SLOT_NOT_REPLICATED, SLOT_UNSAFE,
-    SLOT_WARNING,
-};
+use crate::conditions::node::{SLOT_COPY_LOST, SLOT_LEFT_BEHIND};
+use pgherd_conditions::server::{SLOT_INVALIDATED, SLOT_NOT_REPLICATED, SLOT_UNSAFE, SLOT_WARNING};
 use pgherd_types::{NodeStatus, SeenSlot, SlotNote, err};
 use std::collections::BTreeSet;
 

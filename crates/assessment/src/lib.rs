@@ -8,6 +8,7 @@
 
 pub mod conditions;
 pub mod documents;
+pub mod hosts;
 pub mod members;
 pub mod node;
 pub mod operation_progress;

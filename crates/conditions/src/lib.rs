@@ -12,6 +12,7 @@ mod finding;
 mod kind;
 pub mod member_key;
 mod registry;
+pub mod server;
 
 pub use finding::{Finding, FindingSet};
 pub use kind::{Kind, TEXT_CHARS_MAX};
