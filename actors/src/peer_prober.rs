@@ -17,7 +17,7 @@ use pgherd_messages::node::STAND_IN_HEADER;
 use pgherd_messages::peer_prober::{ProbePeers, ProberCommand};
 use pgherd_types::{
     Error, MemberName, PeerReport, PeerResponse, PeerTarget, RefusedRequest, Silence,
-    StoreDescription, addressee, err, log_error,
+    StoreDescription, err, log_error,
 };
 use std::rc::Rc;
 use std::time::Duration;
@@ -204,25 +204,10 @@ pub(crate) async fn fetch(
         .filter(Status::is_recognized);
     let document =
         document.ok_or_else(|| unreadable(err!("status {status} without a status document")))?;
-    match other_identity(&document, client.scope(), name) {
+    match document.other_identity(client.scope(), name) {
         Some(other) => Err(unreadable(err!("a different member responded: {other}"))),
         None => Ok(document),
     }
-}
-
-/// The member that the document describes, if it is not the expected one. Old versions omit the
-/// name.
-fn other_identity(document: &Status, scope: &str, name: &MemberName) -> Option<String> {
-    let is_other = |reported: Option<&str>, wanted: &str| {
-        reported.is_some_and(|reported| !wanted.is_empty() && reported != wanted)
-    };
-    let other = is_other(document.name(), name.as_str()) || is_other(document.scope(), scope);
-    other.then(|| {
-        addressee(
-            document.scope().unwrap_or_default(),
-            &document.name().unwrap_or(name.as_str()).into(),
-        )
-    })
 }
 
 #[cfg(test)]

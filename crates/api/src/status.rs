@@ -11,7 +11,7 @@ pub use extension::{
 
 use crate::Field;
 use indexmap::IndexMap;
-use pgherd_types::{Lsn, Timeline};
+use pgherd_types::{Lsn, MemberName, Timeline, addressee};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -130,6 +130,20 @@ impl Status {
 
     pub fn scope(&self) -> Option<&str> {
         self.patroni.get()?.scope.as_deref()
+    }
+
+    /// The member that has responded, if it is not the expected one. An empty `scope` matches any.
+    pub fn other_identity(&self, scope: &str, name: &MemberName) -> Option<String> {
+        let is_other = |reported: Option<&str>, wanted: &str| {
+            reported.is_some_and(|reported| !wanted.is_empty() && reported != wanted)
+        };
+        let other = is_other(self.name(), name.as_str()) || is_other(self.scope(), scope);
+        other.then(|| {
+            addressee(
+                self.scope().unwrap_or_default(),
+                &self.name().unwrap_or(name.as_str()).into(),
+            )
+        })
     }
 
     pub fn has_primary_role(&self) -> bool {
