@@ -46,6 +46,7 @@ pub use data_dir::tool::words as command_words;
 pub use data_dir::wal::segment_check::run_if_requested as check_restored_segment;
 pub use data_dir::wal::wal_end::{WAL_SEARCH_TIMEOUT, wal_end, wal_end_on_disk};
 pub use observe::host_check::{HostCheck, HostResult, check_host, find_unlogged_tables};
+pub use observe::inspection::inspect;
 pub use observe::server_check::{ServerCheck, check_server};
 pub use observe::standby_clusters::watch_standby_clusters;
 pub use observe::{Observation, Observer, find_wal_end, needs_wal_end};

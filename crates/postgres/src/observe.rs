@@ -6,7 +6,8 @@
 //! - A server that hangs or crashes: `activity`, `stuck_writes`, `crashes`.
 //! - A standby's replication: `receiver`, `stream_failure`, `replay_stall`, `recovery_parameters`.
 //! - A standby's position: `standby_wal_end`, `wal_timeline`, `replayed_timeline`.
-//! - Other servers: `rewind_source`, `source_watch`, `source_hosts`, `standby_clusters`.
+//! - Other servers: `rewind_source`, `source_watch`, `source_hosts`, `standby_clusters`,
+//!   `inspection`.
 //! - Latent problems: `server_check`, `host_check`, `local_commits`, `start_limits`.
 
 pub(crate) mod activity;
@@ -14,6 +15,7 @@ pub(crate) mod catalog_lock;
 pub(crate) mod connections;
 pub(crate) mod crashes;
 pub(crate) mod host_check;
+pub(crate) mod inspection;
 pub(crate) mod local_commits;
 pub(crate) mod lost_standbys;
 pub(crate) mod monitoring_row;

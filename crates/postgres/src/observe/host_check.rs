@@ -6,6 +6,7 @@
 
 mod altered;
 mod database;
+pub(super) mod passive;
 mod profile;
 
 use crate::conditions::{HOST_UNFIT, PRIMARY_HOST_UNFIT};
@@ -193,18 +194,11 @@ impl HostCheck {
                 progress(visited, self.databases.len());
             }
         }
-        let mut result = self.result(is_standby, restart_hint(options).await.as_deref());
+        let mut result = self.result(config, is_standby, restart_hint(options).await.as_deref());
         let failure = failure.map(|cause| err!("PostgreSQL's own libraries", source = cause));
         result.failures.extend(failure);
         result.findings.extend(altered.findings);
         result.report.altered = altered.published;
-        // A value that depends on the role is an intended difference.
-        for by_role in config.overlays.values().flat_map(|it| &it.parameters) {
-            result
-                .report
-                .parameters
-                .retain(|name, _| !by_role.contains_key(name));
-        }
         Ok(result)
     }
 
@@ -224,7 +218,12 @@ impl HostCheck {
         [first, others]
     }
 
-    fn result(&self, is_standby: bool, restart_hint: Option<&str>) -> HostResult {
+    fn result(
+        &self,
+        config: &ServerConfig,
+        is_standby: bool,
+        restart_hint: Option<&str>,
+    ) -> HostResult {
         let kind = if is_standby {
             &HOST_UNFIT
         } else {
@@ -261,10 +260,15 @@ impl HostCheck {
             unlogged_tables.truncate(HostReport::ITEMS_MAX);
             unlogged_tables.push(format!("and {omitted} more"));
         }
+        let mut parameters = self.profile.parameters.clone();
+        // A value that depends on the role is an intended difference.
+        for by_role in config.overlays.values().flat_map(|it| &it.parameters) {
+            parameters.retain(|name, _| !by_role.contains_key(name));
+        }
         HostResult {
             report: HostReport {
                 defects: defects.into_iter().take(HostReport::ITEMS_MAX).collect(),
-                parameters: self.profile.parameters.clone(),
+                parameters,
                 altered: None,
                 certificate_names: self.profile.certificate_names.clone(),
                 unlogged_tables,

@@ -41,18 +41,7 @@ impl Profile {
         if loaded_at == self.loaded_at {
             return Ok(());
         }
-        let rows = session
-            .rows(include_str!("parameters.sql"), STATEMENT_TIMEOUT)
-            .await?;
-        let values = rows.iter().filter_map(|it| it.get(0).zip(it.get(1)));
-        self.parameters = values
-            .map(|(name, value)| {
-                (
-                    name.to_owned(),
-                    value.chars().take(VALUE_CHARS_MAX).collect(),
-                )
-            })
-            .collect();
+        self.parameters = parameters(session).await?;
         let directories = session.column(DIRECTORIES).await?;
         let paths = directories.iter().map(String::as_str).chain(OTHER_PATHS);
         self.watched = paths.map(|it| options.data_dir.join(it)).collect();
@@ -74,6 +63,17 @@ impl Profile {
         self.loaded_at = loaded_at;
         Ok(())
     }
+}
+
+/// The parameters that affect applications and do not have their default value.
+pub(super) async fn parameters(session: &Session) -> Result<BTreeMap<String, String>, SqlError> {
+    let query = include_str!("parameters.sql");
+    let rows = session.rows(query, STATEMENT_TIMEOUT).await?;
+    let values = rows.iter().filter_map(|it| it.get(0).zip(it.get(1)));
+    let shortened = |value: &str| value.chars().take(VALUE_CHARS_MAX).collect();
+    Ok(values
+        .map(|(name, value)| (name.to_owned(), shortened(value)))
+        .collect())
 }
 
 fn is_own(name: &str, options: &PostgresOptions) -> bool {

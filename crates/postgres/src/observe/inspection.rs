@@ -1,0 +1,52 @@
+//! Reads the state of a server that pgherd does not manage, for `status` and `doctor`. It changes
+//! nothing, and needs no access to the server's files.
+
+use super::host_check::{HostResult, passive};
+use super::{local_commits, monitoring_row};
+use crate::config_files::cache_file::cached_config;
+use crate::server::session::{self, STATEMENT_TIMEOUT, Session};
+use crate::settings::options::PostgresOptions;
+use crate::sql::queries;
+use pgherd_sql_client::connection::Address;
+use pgherd_sql_client::error::{SqlError, within};
+use pgherd_types::{RunningServer, err};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// For a server that stops responding after the connection was made.
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
+
+/// Connects with the superuser of `options`, to `endpoint` or else to the local server. `budget`
+/// limits the visits to the databases.
+pub async fn inspect(
+    options: &PostgresOptions,
+    endpoint: Option<(String, u16)>,
+    budget: Duration,
+) -> Result<(RunningServer, HostResult), SqlError> {
+    let (config, deadline) = (cached_config(options), Instant::now() + budget);
+    let address = match endpoint {
+        Some((host, port)) => Address::Tcp(host, port),
+        None => session::address(options, &config, options.use_unix_socket),
+    };
+    let work = async {
+        let session = Session::open(options, &address, STATEMENT_TIMEOUT).await?;
+        let server = running_server(&session).await?;
+        let limits = (server.in_recovery, deadline);
+        let host = passive::check(&session, (options, &address), &config, limits).await?;
+        Ok((server, host))
+    };
+    within(budget + GRACE_PERIOD, "response", work).await
+}
+
+async fn running_server(session: &Session) -> Result<RunningServer, SqlError> {
+    let unreadable = || SqlError::Unreachable(err!("the server's response could not be read"));
+    let version = session.column("SHOW server_version_num").await?.pop();
+    let version: u32 = version
+        .and_then(|it| it.parse().ok())
+        .ok_or_else(unreadable)?;
+    let row = queries::monitoring_row(session, version / 10_000, &BTreeMap::new()).await?;
+    let mut server = monitoring_row::running(&row).ok_or_else(unreadable)?;
+    server.sync.local_commits = local_commits::of_running(session).await?;
+    Ok(server)
+}
