@@ -3,6 +3,6 @@
 
 pub mod cluster;
 pub mod server_time;
-mod slots;
+pub(crate) mod slots;
 pub mod status;
 pub mod upgrade;

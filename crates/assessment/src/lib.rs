@@ -4,6 +4,7 @@
 //! - `node` judges one published status, and `documents` describes it.
 //! - `prediction` has the kernel hold the next election.
 //! - `summary` judges the cluster from both, and from the other members' documents.
+//! - `patroni` prepares the same summary for a cluster that Patroni runs.
 //! - The other modules judge one subject each. Commands also use them when they read the DCS.
 
 pub mod conditions;
@@ -12,6 +13,7 @@ pub mod hosts;
 pub mod members;
 pub mod node;
 pub mod operation_progress;
+pub mod patroni;
 pub mod prediction;
 pub mod site_loss;
 pub mod store;

@@ -78,6 +78,7 @@ pub use node::{
 pub use observation::Observation;
 pub use poolers::{Change, PauseFailures};
 pub use reason::Reason;
+pub use report::member::waits_for_standbys_at_startup;
 pub use slots::required_slots;
 pub use state::checkpoints::CheckpointReport;
 pub use state::dcs_rollback::{ClusterRole, DcsProgress};

@@ -4,7 +4,7 @@
 use indexmap::IndexMap;
 use pgherd_api::status::Slot;
 use pgherd_types::node_status::NodeStatus;
-use pgherd_types::{SeenSlot, SlotNote};
+use pgherd_types::{RunningServer, SeenSlot, SlotNote};
 
 /// `None` if no logical slots fail over, and while the server is unresponsive.
 pub fn safe(status: &NodeStatus) -> Option<Vec<String>> {
@@ -19,17 +19,18 @@ pub fn shown(status: &NodeStatus) -> IndexMap<String, Slot> {
     let Some(running) = status.running() else {
         return IndexMap::new();
     };
-    let mut slots: IndexMap<_, _> = running
-        .slots
-        .iter()
-        .map(|slot| (slot.name.clone(), of(slot)))
-        .collect();
+    let mut slots = of_server(running);
     for SlotNote { slot, state, text } in &status.slot_notes {
         // A missing slot can have notes too.
         let notes = &mut slots.entry(slot.clone()).or_default().notes;
         notes.insert((*state).to_owned(), text.to_string());
     }
     slots
+}
+
+pub fn of_server(server: &RunningServer) -> IndexMap<String, Slot> {
+    let slots = server.slots.iter();
+    slots.map(|slot| (slot.name.clone(), of(slot))).collect()
 }
 
 fn of(slot: &SeenSlot) -> Slot {

@@ -132,20 +132,22 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
     })
 }
 
-/// Early failover requires that every commit waits for standbys. Older minor releases skip the wait
-/// briefly after a start.
+/// Early failover requires that every commit waits for standbys.
 fn supports_early_failover(running: Option<&RunningServer>) -> bool {
-    let version_fits = |running: &RunningServer| {
-        let version = running.server_version;
-        match version / 10_000 {
-            0..=12 => false,
-            major => SYNC_AT_STARTUP_VERSIONS
-                .iter()
-                .find(|minor| **minor / 10_000 == major)
-                .is_none_or(|minor| version >= *minor),
-        }
-    };
-    running.is_none_or(|running| running.sync.waits_for_standbys() && version_fits(running))
+    running.is_none_or(|it| {
+        it.sync.waits_for_standbys() && waits_for_standbys_at_startup(it.server_version)
+    })
+}
+
+/// Older minor releases skip the wait briefly after a start. `version` is `server_version_num`.
+pub fn waits_for_standbys_at_startup(version: u32) -> bool {
+    match version / 10_000 {
+        0..=12 => false,
+        major => SYNC_AT_STARTUP_VERSIONS
+            .iter()
+            .find(|minor| **minor / 10_000 == major)
+            .is_none_or(|minor| version >= *minor),
+    }
 }
 
 /// If the leader key is deleted during a promotion or a shutdown, the other members must not take

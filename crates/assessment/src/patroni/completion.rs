@@ -1,0 +1,82 @@
+//! Adds to the key and the response of each Patroni member what a pgherd member would report.
+
+use super::{Observations, members, slots};
+use crate::hosts::differences;
+use pgherd_api::Field;
+use pgherd_api::probe::Probe;
+use pgherd_api::status::{Status, StatusExtension};
+use pgherd_conditions::server::SERVER_DIFFERS;
+use pgherd_types::{Member, MemberDoc};
+use std::sync::Arc;
+
+const STREAMING: &str = "streaming";
+
+pub(super) fn complete(read: &Observations) -> Observations {
+    let mut completed = read.clone();
+    for member in members(&read.cluster) {
+        let response = read.response(&member.name);
+        let response = response.map(|it| completed_response(read, member, it));
+        let key = Member {
+            doc: completed_key(read, member, response.as_ref()),
+            ..member.clone()
+        };
+        completed.cluster.members.insert(key.name.clone(), key);
+        let probe = response.map(|it| (member.name.clone(), Probe::Responded(Arc::new(it))));
+        completed.survey.extend(probe);
+    }
+    let compared = completed.cluster.clone();
+    for Member { name, doc, .. } in completed.cluster.members.values_mut() {
+        if doc.pgherd.is_none() {
+            let found = differences(name, &compared).unwrap_or_default();
+            let conditions = found.values().map(|it| SERVER_DIFFERS.condition(it, None));
+            doc.conditions.extend(conditions);
+        }
+    }
+    completed
+}
+
+fn completed_response(read: &Observations, member: &Member, response: &Status) -> Status {
+    let mut response = response.clone();
+    let inspection = read.inspections.get(&member.name);
+    // Patroni reports this state from version 3.0.4 on.
+    let streams = inspection.is_some_and(|it| it.server.streaming) || has_walsender(read, member);
+    if response.replication_state.is_unset() && streams {
+        response.replication_state = Field::Valid(STREAMING.to_owned());
+    }
+    response.pgherd = Field::or_absent(inspection.map(|it| StatusExtension {
+        local_commits: Field::Valid(it.server.sync.local_commits.clone()),
+        slots: crate::documents::slots::of_server(&it.server),
+        ..StatusExtension::default()
+    }));
+    response
+}
+
+fn has_walsender(read: &Observations, member: &Member) -> bool {
+    let responses = read.survey.keys().filter_map(|name| read.response(name));
+    responses.flat_map(|it| &it.replication).any(|sender| {
+        sender.application_name.as_deref() == Some(&*member.name.application_name())
+            && sender.state == STREAMING
+    })
+}
+
+/// Patroni writes the key once per `loop_wait`, so its positions are replaced by the response's.
+fn completed_key(read: &Observations, member: &Member, response: Option<&Status>) -> MemberDoc {
+    let mut doc = member.doc.clone();
+    if let Some((response, xlog)) = response.and_then(|it| Some((it, it.xlog.get()?))) {
+        (doc.receive_lsn, doc.replay_lsn) = (xlog.received_location, xlog.replayed_location);
+        doc.xlog_location = xlog.location.or(doc.receive_lsn.max(doc.replay_lsn));
+        doc.replication_state = response.replication_state.as_str().map(str::to_owned);
+    }
+    let Some(inspection) = read.inspections.get(&member.name) else {
+        // A delayed standby must have this tag.
+        doc.delays_replay = !doc.tags.allows_promotion();
+        return doc;
+    };
+    doc.delays_replay = inspection.server.delays_replay;
+    doc.commits_wait = inspection.server.sync.local_commits.is_empty();
+    doc.host = Some(inspection.host.clone());
+    doc.conditions = inspection.conditions.clone();
+    doc.conditions
+        .extend(slots::risks(read, member, &inspection.server));
+    doc
+}
