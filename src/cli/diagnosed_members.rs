@@ -6,11 +6,12 @@ use super::selection::named_or_leader_first;
 use super::session::Session;
 use awc::http::Method;
 use pgherd_api::cluster::ClusterStatus;
-use pgherd_api_client::{RESPONSE_TIMEOUT, Request};
+use pgherd_api::status::Status;
+use pgherd_api_client::{RESPONSE_TIMEOUT, Request, Response};
 use pgherd_node_config::LocalAgent;
-use pgherd_types::{Member, MemberDoc, MemberName, err};
+use pgherd_types::{Member, MemberDoc, MemberName, bail, err};
 
-/// The named member or, without a name, the members to try in turn.
+/// The named member or, without a name, the members to try in turn, with Patroni's last.
 pub async fn find(
     session: &Session<'_>,
     scope: &str,
@@ -28,7 +29,8 @@ pub async fn find(
             if let Some(local) = local.filter(|local| is_wanted(local) && is_missing(local)) {
                 return Ok(vec![local]);
             }
-            let members = named_or_leader_first(scope, &cluster, named)?;
+            let mut members = named_or_leader_first(scope, &cluster, named)?;
+            members.sort_by_key(|it| it.doc.pgherd.is_none());
             return Ok(members.into_iter().cloned().collect());
         }
         Err(Stop::Error(cause)) => cause,
@@ -47,6 +49,19 @@ pub async fn find(
         Some(name) if !is_wanted(&local) => Ok(vec![known_to(session, &local, name).await?]),
         _ => Ok(vec![local]),
     }
+}
+
+/// Fails if the response is from Patroni. `lack` continues the sentence "Patroni …".
+pub fn refuse_patroni(member: &Member, response: &Response, lack: &str) -> Result<(), Stop> {
+    let document: Status = serde_json::from_str(&response.body).unwrap_or_default();
+    if document.is_from_patroni() {
+        bail!(
+            "{} runs Patroni, which {lack}",
+            member.name,
+            hint = "pgherd status and pgherd doctor assess a cluster that Patroni runs"
+        );
+    }
+    Ok(())
 }
 
 pub fn local_member(agent: &LocalAgent) -> Member {

@@ -57,6 +57,7 @@ pub async fn events(session: &Session<'_>, arguments: &EventsArguments) -> Outco
     let (member, response) = session
         .call_first_available(&members, &request, "could not fetch events from any member")
         .await?;
+    diagnosed_members::refuse_patroni(member, &response, "keeps no event log")?;
     let document: Option<EventList> = serde_json::from_str(&response.body)
         .ok()
         .filter(|_| response.status == 200);

@@ -63,13 +63,14 @@ pub async fn explain(session: &Session<'_>, arguments: &ExplainArguments) -> Out
     let members = diagnosed_members::find(session, &scope, arguments.member.as_ref()).await?;
     let members: Vec<_> = members.iter().collect();
     let request = Request::new(Method::GET, path, RESPONSE_TIMEOUT);
-    let (_, response) = session
+    let (member, response) = session
         .call_first_available(
             &members,
             &request,
             "could not fetch an explanation from any member",
         )
         .await?;
+    diagnosed_members::refuse_patroni(member, &response, "does not explain its decisions")?;
     let document: Option<Verbatim<Explanation>> = serde_json::from_str(&response.body)
         .ok()
         .filter(|_| response.status == 200);

@@ -132,7 +132,7 @@ impl Status {
         self.patroni.get()?.scope.as_deref()
     }
 
-    /// The member that has responded, if it is not the expected one. An empty `scope` matches any.
+    /// The member that has responded, if it is not the expected one. Old versions omit the name.
     pub fn other_identity(&self, scope: &str, name: &MemberName) -> Option<String> {
         let is_other = |reported: Option<&str>, wanted: &str| {
             reported.is_some_and(|reported| !wanted.is_empty() && reported != wanted)
@@ -144,6 +144,11 @@ impl Status {
                 &self.name().unwrap_or(name.as_str()).into(),
             )
         })
+    }
+
+    /// Patroni returns this document for every path that it does not know.
+    pub const fn is_from_patroni(&self) -> bool {
+        self.patroni.is_present() && self.pgherd.is_absent()
     }
 
     pub fn has_primary_role(&self) -> bool {
