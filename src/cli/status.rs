@@ -1,5 +1,8 @@
 //! `status`: prints a member's `GET /summary` in the manner of a monitoring plugin. The first line
-//! is the conclusion, and the exit code is 0, 1 or 2. An unknown status is critical.
+//! is the conclusion, and the exit code is 0, 1 or 2. An unknown status is critical. Patroni has no
+//! such document, so `patroni` observes its clusters.
+
+mod patroni;
 
 use super::colour::{Colour, Palette};
 use super::console::{Console, Outcome, Stop, Verdict};
@@ -16,7 +19,7 @@ use pgherd_api::status::Status;
 use pgherd_api::summary::{Answer, Level, Summary};
 use pgherd_api_client::{Request, printable};
 use pgherd_assessment::{with_dcs_problem, without_cluster};
-use pgherd_types::{Error, Member, Result, ResultExt, bail, err};
+use pgherd_types::{Cluster, Error, Member, Result, ResultExt, bail, err};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -46,8 +49,8 @@ enum Format {
 
 pub async fn status(session: &Session<'_>, arguments: &StatusArguments) -> Outcome {
     let scope = session.scope(arguments.cluster.as_ref())?;
-    let summary = match members(session, &scope).await {
-        Ok(members) => first_summary(session, &members).await?,
+    let summary = match read_cluster(session, &scope).await {
+        Ok(cluster) => summary_of(session, &scope, &cluster).await?,
         Err(cause) => summary_without_dcs(session, &scope, cause).await?,
     };
     let output = match arguments.format {
@@ -75,19 +78,31 @@ pub fn report_failure(console: &Console, arguments: &StatusArguments, stop: &Sto
     exit_code(level)
 }
 
-/// The members in the DCS, the leader first.
-async fn members(session: &Session<'_>, scope: &str) -> Result<Vec<Member>> {
+/// Fails unless the cluster has members.
+async fn read_cluster(session: &Session<'_>, scope: &str) -> Result<Cluster> {
     let store = session.dcs_name();
     match tokio::time::timeout(DCS_TIMEOUT, session.cluster(scope)).await {
         Ok(Ok(cluster)) if cluster.members.is_empty() => {
             bail!("the cluster {scope} has no members in {store}")
         }
-        Ok(Ok(cluster)) => Ok(leader_first(&cluster).into_iter().cloned().collect()),
+        Ok(Ok(cluster)) => Ok(cluster),
         Ok(Err(Stop::Error(cause) | Stop::Usage(cause))) => Err(cause),
         Ok(Err(Stop::Aborted | Stop::OutputClosed)) | Err(_) => bail!(
             "could not read the cluster {scope} from {store} within {} s",
             DCS_TIMEOUT.as_secs()
         ),
+    }
+}
+
+/// An agent of pgherd knows more than this command can observe.
+async fn summary_of(session: &Session<'_>, scope: &str, cluster: &Cluster) -> Result<Summary> {
+    let mut agents: Vec<_> = leader_first(cluster).into_iter().cloned().collect();
+    agents.retain(|it| it.doc.pgherd.is_some());
+    match first_summary(session, &agents).await {
+        Err(_) if agents.len() < cluster.members.len() => {
+            patroni::summary(session, scope, cluster).await
+        }
+        result => result,
     }
 }
 
