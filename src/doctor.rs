@@ -9,6 +9,7 @@
 //! - An external DCS: `dcs`, `dcs_api`, `dcs_remedies`, `consul`, `kubernetes`, `zookeeper`.
 //! - The managed store: `store`, `store_host`.
 //! - The cluster: `members`, `failover`, `conditions`, `upgrade`, `checklist`.
+//! - A member that runs Patroni: `patroni`, `migration`.
 
 mod addresses;
 mod agent;
@@ -28,6 +29,8 @@ mod file;
 mod kubernetes;
 mod machine;
 mod members;
+mod migration;
+mod patroni;
 mod pgbouncer;
 mod postgresql;
 mod recovery;
@@ -106,6 +109,12 @@ pub struct Note {
 
 #[derive(Debug, Default, Serialize)]
 pub struct Report {
+    /// The cluster and the member, unless the configuration could not be loaded.
+    scope: Option<String>,
+    name: Option<String>,
+    /// Only on a member that runs Patroni.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    failover_seconds: Option<migration::FailoverSeconds>,
     pub problems: Vec<Diagnosis>,
     pub skipped: Vec<Skipped>,
     pub notes: Vec<Note>,
@@ -144,18 +153,29 @@ struct Node<'a> {
     postgres_running: bool,
     /// False if the agent cannot run as the current user, whose permissions are then irrelevant.
     is_agent_user: bool,
+    /// Nothing that could affect the cluster is attempted then, not even a write that must fail.
+    runs_patroni: bool,
 }
+
+pub const CONFIGURATION_REMEDY: &str =
+    "correct the configuration, then validate it with `pgherd check`";
 
 /// Adds all problems to the report, grouped by subject.
 pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report) {
     let options = pgherd_agent::wire::postgres_options(settings);
     let wrong_user = user::check(&options.data_dir);
-    let node = Node {
+    let api = members::Api::new(settings);
+    let mut node = Node {
         settings,
+        runs_patroni: agent::is_patroni(settings, &api).await,
         postgres_running: find_postmaster(&options.data_dir).is_some(),
         is_agent_user: wrong_user.is_none(),
         options,
     };
+    (report.scope, report.name) = (
+        Some(settings.scope.clone()),
+        Some(settings.name.to_string()),
+    );
     report.add("user", wrong_user);
     let exposures = pgherd_node_config::exposure::warnings(settings);
     report.add("security", file::check(path));
@@ -181,6 +201,8 @@ pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report)
         None => dcs::check(settings, report).await,
     };
     let cluster = cluster.as_ref();
+    node.runs_patroni |= cluster.is_some_and(|it| patroni::manages(settings, it));
+    report.add("configuration", agent::check_listen_address(&node, cluster));
     report.add("virtual_ip", virtual_ip::check_leftovers(&node, cluster));
     report.add("addresses", addresses::check(settings, cluster).await);
     report.add("pgbouncer", pgbouncer::check(settings).await);
@@ -188,8 +210,9 @@ pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report)
     report.add("data_directory", data::check(&node));
     report.add("backups", backup::check_version(&node.options));
     checklist::check_host(&node, report);
-    let api = members::Api::new(settings);
-    agent::check(&node, &api, cluster, report).await;
+    if !node.runs_patroni {
+        agent::check(&node, &api, cluster, report).await;
+    }
     if node.is_agent_user {
         report.add("host", machine::check(&node));
         recovery::check_restore(&node, report);
@@ -214,6 +237,9 @@ pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report)
         }
         return;
     };
+    if node.runs_patroni {
+        return patroni::check(&node, &api, cluster, report).await;
+    }
     upgrade::check(cluster, report);
     let (member_problems, responsive) = members::check(settings, &api, cluster).await;
     report.add("members", member_problems);

@@ -5,7 +5,9 @@ mod redaction;
 
 use super::run::is_for_witness;
 use super::{check, fail};
-use crate::doctor::{Diagnosis, Report, diagnose, diagnose_witness, is_running_as_witness};
+use crate::doctor::{
+    CONFIGURATION_REMEDY, Diagnosis, Report, diagnose, diagnose_witness, is_running_as_witness,
+};
 use clap::{Args, ValueEnum};
 use pgherd_types::Result;
 use serde_json::json;
@@ -58,7 +60,7 @@ pub fn doctor(file: &Path, arguments: &DoctorArguments) -> ExitCode {
 
 /// An error means that the configuration could not be loaded. It is also in the report.
 async fn examine(file: &Path, report: &mut Report) -> Result<()> {
-    let (source, options) = (check::source(Some(file)), check::CheckOptions::default());
+    let source = check::source(Some(file));
     let witness = source.load_witness().ok().map(|loaded| loaded.settings);
     // The file of a running witness may have database sections, which it ignores.
     let is_witness = match &witness {
@@ -66,14 +68,19 @@ async fn examine(file: &Path, report: &mut Report) -> Result<()> {
         Some(settings) => is_running_as_witness(settings).await,
         None => false,
     };
+    // Patroni may use a member's port, which only the diagnosis can tell.
+    let options = check::CheckOptions {
+        ignore_listen_port: !is_witness,
+        print: false,
+    };
     let validation = match is_witness {
         true => check::validate_witness(Some(file), options),
         false => check::validate(Some(file), options),
     };
     let error = validation.verdict.err();
     let errors = validation.warnings.into_iter().chain(error.clone());
-    let remedy = "correct the configuration, then validate it with `pgherd check`";
-    report.add("configuration", errors.map(|it| Diagnosis::new(it, remedy)));
+    let problems = errors.map(|it| Diagnosis::new(it, CONFIGURATION_REMEDY));
+    report.add("configuration", problems);
     match (validation.settings, witness.filter(|_| is_witness)) {
         (Some(settings), _) => diagnose(file, &settings, report).await,
         (None, Some(settings)) => diagnose_witness(file, &settings, report).await,
@@ -88,6 +95,7 @@ fn print_text(
         skipped,
         notes,
         advice,
+        ..
     }: &Report,
 ) {
     problems.iter().for_each(|problem| println!("{problem}"));

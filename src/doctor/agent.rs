@@ -2,18 +2,18 @@
 //! if they are not.
 
 use super::members::Api;
-use super::{Diagnosis, Node, Report};
+use super::{CONFIGURATION_REMEDY, Diagnosis, Node, Report};
 use pgherd_api::status::Status;
 use pgherd_assessment::operation_progress::is_planned_stop;
+use pgherd_node_config::NodeSettings;
 use pgherd_postgres::{agent_runs, state_dir_for};
 use pgherd_types::{Cluster, Error, Member, MemberDoc, err};
 
 const SEE_LOG: &str = "see `pgherd explain` for this member, the agent's log, and PostgreSQL's log";
 
-pub async fn check(node: &Node<'_>, api: &Api, cluster: Option<&Cluster>, report: &mut Report) {
-    let settings = node.settings;
-    // Built from the configuration, so that the agent can be queried without the DCS.
-    let mut this = Member {
+/// Built from the configuration, so that the agent can be queried without the DCS.
+fn local_member(settings: &NodeSettings) -> Member {
+    Member {
         name: settings.name.clone(),
         lease: None,
         doc: MemberDoc {
@@ -21,7 +21,30 @@ pub async fn check(node: &Node<'_>, api: &Api, cluster: Option<&Cluster>, report
             certificates: Vec::from_iter(pgherd_agent::wire::api_fingerprint(settings)),
             ..MemberDoc::default()
         },
-    };
+    }
+}
+
+/// Whether Patroni responds as this member.
+pub async fn is_patroni(settings: &NodeSettings, api: &Api) -> bool {
+    let status = api.get::<Status>(&local_member(settings), "/patroni").await;
+    status.is_ok_and(|it| {
+        it.is_from_patroni() && it.other_identity(&settings.scope, &settings.name).is_none()
+    })
+}
+
+/// The address of the REST API must be free, unless this member's Patroni uses it.
+pub fn check_listen_address(node: &Node, cluster: Option<&Cluster>) -> Option<Diagnosis> {
+    let is_absent = cluster.is_some_and(|it| !it.members.contains_key(&node.settings.name));
+    if node.runs_patroni && !is_absent {
+        return None;
+    }
+    let cause = pgherd_agent::wire::check_listen_address(node.settings).err()?;
+    Some(Diagnosis::new(cause, CONFIGURATION_REMEDY))
+}
+
+pub async fn check(node: &Node<'_>, api: &Api, cluster: Option<&Cluster>, report: &mut Report) {
+    let settings = node.settings;
+    let mut this = local_member(settings);
     let published = cluster.and_then(|cluster| cluster.members.get(&settings.name));
     let published = published.map(|member| &member.doc);
     let served = published.iter().flat_map(|doc| doc.certificates.clone());

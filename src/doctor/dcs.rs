@@ -2,7 +2,7 @@
 //! and that no other node uses its name.
 
 use super::dcs_remedies::Remedies;
-use super::{Diagnosis, Report, consul, kubernetes, zookeeper};
+use super::{Diagnosis, Report, consul, kubernetes, patroni, zookeeper};
 use pgherd_dcs::Dcs;
 use pgherd_node_config::NodeSettings;
 use pgherd_node_config::store::Store;
@@ -44,6 +44,8 @@ pub async fn check(settings: &NodeSettings, report: &mut Report) -> Option<Clust
         (pgherd_node_config::Dcs::Kubernetes(it), Ok(_) | Err(DcsError::Denied(_))) => {
             kubernetes::check(settings, it, report).await;
         }
+        // Patroni's writes prove the permissions.
+        (_, Ok(cluster)) if patroni::manages(settings, cluster) => {}
         (pgherd_node_config::Dcs::Consul(it), Ok(cluster)) => {
             consul::check(settings, it, cluster, report).await;
         }

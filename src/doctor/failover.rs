@@ -53,16 +53,18 @@ pub async fn check(
             Ok(summary) if summary.failover.answer == Answer::Unknown => {
                 cause = summary.failover.text
             }
-            Ok(summary) => {
-                report.add("failover", obstacle(&summary));
-                check_sites(&summary, report);
-                advise(&summary, report);
-                return check_local_commits(&summary, report);
-            }
+            Ok(summary) => return check_summary(&summary, report),
             Err(error) => cause = err!("{}", member.name, source = error),
         }
     }
     report.skip("failover", cause);
+}
+
+pub fn check_summary(summary: &Summary, report: &mut Report) {
+    report.add("failover", obstacle(summary));
+    check_sites(summary, report);
+    advise(summary, report);
+    check_local_commits(summary, report);
 }
 
 fn advise(summary: &Summary, report: &mut Report) {

@@ -23,6 +23,10 @@ impl Api {
         Self(rest)
     }
 
+    pub const fn rest(&self) -> &Rest {
+        &self.0
+    }
+
     pub async fn get<T: DeserializeOwned>(&self, member: &Member, path: &str) -> Result<T> {
         let response = self.call(member, Method::GET, path, None).await?;
         let document = serde_json::from_str(&response.body).ok();

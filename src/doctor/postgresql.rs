@@ -132,20 +132,9 @@ async fn check_own_server(node: &Node<'_>, cluster: Option<&Cluster>, report: &m
             Ok(findings) => findings,
             Err(cause) => return report.skip("conditions", cause),
         };
-        let host = check_host(&node.options, HOST_CHECK_BUDGET, &show_progress).await;
-        show_status_line("");
-        match host {
-            Ok(host) => {
-                findings.extend(host.findings);
-                let late = host
-                    .report
-                    .is_incomplete
-                    .then(|| err!("there are too many databases"));
-                for cause in host.failures.iter().chain(&late) {
-                    report.skip("databases", cause);
-                }
-            }
-            Err(cause) => report.skip("databases", cause),
+        // The check of a Patroni cluster includes the hosts, without loading their libraries.
+        if !node.runs_patroni {
+            findings.extend(check_databases(node, report).await);
         }
         // What would impair a primary is only advice for a member that is never promoted.
         let may_lead = node.settings.tags.allows_promotion();
@@ -157,6 +146,24 @@ async fn check_own_server(node: &Node<'_>, cluster: Option<&Cluster>, report: &m
                 "conditions",
                 [Diagnosis::from_hinted(error, kind.remedy).same_as(kind.id)],
             );
+        }
+    }
+}
+
+async fn check_databases(node: &Node<'_>, report: &mut Report) -> Vec<Finding> {
+    let host = check_host(&node.options, HOST_CHECK_BUDGET, &show_progress).await;
+    show_status_line("");
+    match host {
+        Ok(host) => {
+            let late = (host.report.is_incomplete).then(|| err!("there are too many databases"));
+            for cause in host.failures.iter().chain(&late) {
+                report.skip("databases", cause);
+            }
+            host.findings
+        }
+        Err(cause) => {
+            report.skip("databases", cause);
+            Vec::new()
         }
     }
 }

@@ -17,7 +17,7 @@ mod witness;
 pub use crate::options::postgres as postgres_options;
 pub use crate::tls::api_fingerprint;
 pub use mounts::check as check_mounts;
-pub use rehearsal::{check_etcd_binary, dry_run, dry_run_witness};
+pub use rehearsal::{check_etcd_binary, check_listen_address, dry_run, dry_run_witness};
 
 use crate::settings_owner::{ApiRecipients, PublishedCertificates, SettingsOwner};
 use crate::stand_in_link::{self, StandInSettings};

@@ -62,12 +62,22 @@ pub fn dry_run(settings: &NodeSettings, with_ports: bool) -> Result<()> {
     if let Some(member) = settings.store_options() {
         check_store(&member, store::former_directory(settings).as_deref())?;
     }
-    if with_ports && !agent_runs(&state_dir) {
-        // After an agent crash, the stand-in of the guard process may hold the port.
-        let may_be_in_use = pgherd_guard::holder(&state_dir).is_some();
-        try_to_listen(&settings.restapi, may_be_in_use)?;
+    if with_ports {
+        check_listen_address(settings)?;
     }
     Ok(())
+}
+
+/// Fails unless the agent is running, or could listen on the address of its REST API.
+pub fn check_listen_address(settings: &NodeSettings) -> Result<()> {
+    let postgresql = &settings.postgresql;
+    let state_dir = state_dir_for(&postgresql.data_dir, postgresql.state_dir.as_deref());
+    if agent_runs(&state_dir) {
+        return Ok(());
+    }
+    // After an agent crash, the stand-in of the guard process may hold the port.
+    let may_be_in_use = pgherd_guard::holder(&state_dir).is_some();
+    try_to_listen(&settings.restapi, may_be_in_use)
 }
 
 /// Like `dry_run`, for `pgherd witness`.
