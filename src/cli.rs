@@ -98,6 +98,7 @@ use pgherd_types::Result;
 use session::{CalledAs, Connection};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::OnceLock;
 
 /// High availability and automatic failover for PostgreSQL.
 #[derive(Parser)]
@@ -242,9 +243,14 @@ fn one_file(positional: Option<PathBuf>, option: Option<PathBuf>) -> Option<Path
     positional.or(option)
 }
 
+/// The variables of the agent whose file [`node_file`] has found.
+static AGENT_VARIABLES: OnceLock<Vec<(String, String)>> = OnceLock::new();
+
 /// The default configuration file of a command for the local node.
 fn node_file() -> Result<PathBuf> {
-    config_file::for_node(&variables().collect())
+    let found = config_file::for_node(&variables().collect())?;
+    AGENT_VARIABLES.get_or_init(|| found.variables);
+    Ok(found.file)
 }
 
 /// True if the binary was invoked under this name, for example through a symbolic link.
@@ -257,10 +263,12 @@ fn called_as(name: &str) -> bool {
     })
 }
 
-/// The environment variables that are valid UTF-8.
+/// The environment variables that are valid UTF-8, and those of the agent that they do not override.
 pub fn variables() -> impl Iterator<Item = (String, String)> {
+    let of_agent = AGENT_VARIABLES.get().into_iter().flatten().cloned();
     std::env::vars_os()
         .filter_map(|(name, text)| Some((name.into_string().ok()?, text.into_string().ok()?)))
+        .chain(of_agent.filter(|(name, _)| std::env::var_os(name).is_none()))
 }
 
 /// Prints an error to standard error. Returns exit code 1.

@@ -109,6 +109,8 @@ pub struct Note {
 
 #[derive(Debug, Default, Serialize)]
 pub struct Report {
+    /// The configuration file that was examined.
+    pub file: String,
     /// The cluster and the member, unless the configuration could not be loaded.
     scope: Option<String>,
     name: Option<String>,

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 mod cli;
 mod doctor;
+mod host_agents;
 mod patroni_cluster;
 
 fn main() -> ExitCode {

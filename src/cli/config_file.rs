@@ -1,7 +1,12 @@
 //! Finds the configuration file. All commands search the same places in the same order.
 
+use crate::host_agents::{self, HostAgent, is_same_path};
 use clap::Args;
+use pgherd_api_client::printable;
+use pgherd_node_config::dcs_kind::Kind;
+use pgherd_node_config::exposure::SAMPLE_PASSWORD;
 use pgherd_types::{Result, bail};
+use serde_json::Value;
 use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -9,6 +14,8 @@ use std::path::{Path, PathBuf};
 const VARIABLE: &str = "PATRONICTL_CONFIG_FILE";
 const IN_HOME: &str = ".config/patroni/patronictl.yaml";
 pub const OF_AGENT: &str = "/etc/pgherd/pgherd.yml";
+const PATRONI_DIRECTORY: &str = "/etc/patroni";
+const PATRONI_FILES: [&str; 2] = ["/etc/patroni.yml", "/pg/bin/patroni.yml"];
 
 /// The arguments of a command for the local node, plus `-c`.
 #[derive(Args)]
@@ -26,23 +33,123 @@ pub fn from_variable(variables: &HashMap<String, String>) -> Option<PathBuf> {
     name.map(PathBuf::from)
 }
 
-/// The file of a cluster command. The error explains why there is none.
-pub fn for_cluster(variables: &HashMap<String, String>) -> Result<PathBuf> {
-    first(&places(variables), |_| true)
+/// A configuration file that was not named on the command line.
+pub struct Found {
+    pub file: PathBuf,
+    /// The `PATRONI_*` variables of the file's agent. The caller's own take precedence.
+    pub variables: Vec<(String, String)>,
 }
 
-/// The file of a command for the local node. A file that is only for cluster commands is skipped;
-/// an invalid one is not, so that its errors are reported.
-pub fn for_node(variables: &HashMap<String, String>) -> Result<PathBuf> {
-    let is_for_node = |file: &Path| {
-        file == Path::new(OF_AGENT)
-            || pgherd_node_config::merged(Some(file), [])
-                .map_or(true, |tree| tree.get("postgresql").is_some())
-    };
+impl From<PathBuf> for Found {
+    fn from(file: PathBuf) -> Self {
+        let variables = Vec::new();
+        Self { file, variables }
+    }
+}
+
+/// The file of a cluster command. The error explains why there is none. If the caller has specified
+/// a DCS, the cluster may be unrelated to this host's agent.
+pub fn for_cluster(variables: &HashMap<String, String>, has_dcs_url: bool) -> Result<Found> {
+    let default = first(&places(variables), |_| true);
+    let tree = pgherd_node_config::merged_variables(variables.clone()).unwrap_or_default();
+    match has_dcs_url || tree.keys().any(|key| Kind::is_section(key)) {
+        true => default.map(Found::from),
+        false => or_agents_file(default),
+    }
+}
+
+/// The file of a command that examines the local node.
+pub fn for_node(variables: &HashMap<String, String>) -> Result<Found> {
+    match from_variable(variables).filter(|file| is_for_node(file)) {
+        Some(file) => Ok(file.into()),
+        None => or_agents_file(for_new_agent(variables)),
+    }
+}
+
+/// The file of `run` and `witness`, which must not adopt the file of another agent.
+pub fn for_new_agent(variables: &HashMap<String, String>) -> Result<PathBuf> {
     match from_variable(variables).filter(|file| is_for_node(file)) {
         Some(file) => Ok(file),
         None => first(&places(variables), is_for_node),
     }
+}
+
+/// False for a file that is only for cluster commands. An invalid file is accepted, so that its
+/// errors are reported.
+fn is_for_node(file: &Path) -> bool {
+    file == Path::new(OF_AGENT)
+        || pgherd_node_config::merged(Some(file), [])
+            .map_or(true, |tree| tree.get("postgresql").is_some())
+}
+
+/// Replaces a default that is unusable, or is only the sample, by the file of this host's agent.
+fn or_agents_file(default: Result<PathBuf>) -> Result<Found> {
+    if default.as_ref().is_ok_and(|file| !is_sample(file)) {
+        return default.map(Found::from);
+    }
+    let mut candidates = candidates();
+    if candidates.len() > 1 {
+        let names = Vec::from_iter(candidates.into_iter().map(|(_, name)| name));
+        bail!(
+            "this host has several configuration files: {}",
+            printable(names.join(", ")),
+            hint = "specify the file with -c"
+        );
+    }
+    let Some((found, _)) = candidates.pop() else {
+        return default.map(Found::from);
+    };
+    first(std::slice::from_ref(&found.file), |_| true).map(|_| found)
+}
+
+/// The distinct files of the running and enabled agents, or else those in Patroni's usual
+/// locations, each with a description.
+fn candidates() -> Vec<(Found, String)> {
+    let mut agents = host_agents::list();
+    agents.retain(|it| it.pid.is_some() || !is_sample(&it.file));
+    let of_agent = |agent: HostAgent| {
+        let name = format!("{} ({agent})", agent.file.display());
+        let (file, variables) = (agent.file, agent.variables);
+        (Found { file, variables }, name)
+    };
+    let mut all: Vec<_> = agents.into_iter().map(of_agent).collect();
+    if all.is_empty() {
+        all.extend(patroni_files().map(|it| (it.clone().into(), it.display().to_string())));
+    }
+    let mut distinct: Vec<(Found, String)> = Vec::new();
+    for (found, name) in all {
+        if !(distinct.iter()).any(|(it, _)| is_same_path(&it.file, &found.file)) {
+            distinct.push((found, name));
+        }
+    }
+    distinct
+}
+
+fn patroni_files() -> impl Iterator<Item = PathBuf> {
+    let entries = Path::new(PATRONI_DIRECTORY).read_dir();
+    let entries = entries.into_iter().flatten().flatten();
+    let mut files: Vec<_> = entries.map(|it| it.path()).collect();
+    files.retain(|it| it.extension().is_some_and(|it| it == "yml" || it == "yaml"));
+    files.sort();
+    files.extend(PATRONI_FILES.map(PathBuf::from));
+    files
+        .into_iter()
+        .filter(|it| it.exists() && is_for_node(it))
+}
+
+/// Compares values instead of the text, because a package upgrade keeps the sample of an earlier
+/// release.
+fn is_sample(file: &Path) -> bool {
+    let has_sample_values = |tree: Value| {
+        tree["scope"] == "demo"
+            && tree["name"] == "pg1"
+            && tree["etcd3"]["hosts"][0] == "pg1:2379"
+            && tree["postgresql"]["authentication"]["superuser"]["password"]
+                .as_str()
+                .is_some_and(|it| it.starts_with(SAMPLE_PASSWORD))
+    };
+    file == Path::new(OF_AGENT)
+        && pgherd_node_config::merged(Some(file), []).is_ok_and(has_sample_values)
 }
 
 fn places(variables: &HashMap<String, String>) -> Vec<PathBuf> {
@@ -59,7 +166,7 @@ fn first(places: &[PathBuf], is_suitable: impl Fn(&Path) -> bool) -> Result<Path
             Ok(_) if is_suitable(file) => return Ok(file.clone()),
             Ok(_) => "has no postgresql section".to_owned(),
             Err(error) => {
-                if error.kind() == ErrorKind::PermissionDenied && file == Path::new(OF_AGENT) {
+                if error.kind() == ErrorKind::PermissionDenied && !file.ends_with(IN_HOME) {
                     hint = "run the command as the agent's user, as in `sudo -u postgres pgherd`, \
                             or specify another file with -c";
                 }

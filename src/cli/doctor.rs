@@ -60,6 +60,7 @@ pub fn doctor(file: &Path, arguments: &DoctorArguments) -> ExitCode {
 
 /// An error means that the configuration could not be loaded. It is also in the report.
 async fn examine(file: &Path, report: &mut Report) -> Result<()> {
+    report.file = pgherd_api_client::printable(file.display());
     let source = check::source(Some(file));
     let witness = source.load_witness().ok().map(|loaded| loaded.settings);
     // The file of a running witness may have database sections, which it ignores.
@@ -91,6 +92,7 @@ async fn examine(file: &Path, report: &mut Report) -> Result<()> {
 
 fn print_text(
     Report {
+        file,
         problems,
         skipped,
         notes,
@@ -98,6 +100,7 @@ fn print_text(
         ..
     }: &Report,
 ) {
+    println!("Examining {file}");
     problems.iter().for_each(|problem| println!("{problem}"));
     advice.iter().for_each(|item| println!("Advice: {item}"));
     notes

@@ -1,6 +1,6 @@
 //! `run`: loads and validates the configuration, then runs the agent.
 
-use super::{fail, node_file, variables};
+use super::{config_file, fail, variables};
 use clap::Args;
 use pgherd_agent::{logging, panics, wire};
 use pgherd_node_config::{NodeSettings, Source};
@@ -23,7 +23,7 @@ pub fn find_source(config: Option<PathBuf>) -> Result<Source> {
         variables: variables().collect(),
     };
     if source.is_empty() {
-        source.path = Some(node_file()?);
+        source.path = Some(config_file::for_new_agent(&variables().collect())?);
     }
     Ok(source)
 }

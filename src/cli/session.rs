@@ -56,8 +56,8 @@ impl CalledAs {
 #[derive(Args, Clone, Default, PartialEq, Eq, Debug)]
 pub struct Connection {
     /// Configuration file that provides the DCS address and the default cluster, such as the
-    /// agent's [default: PATRONICTL_CONFIG_FILE, ~/.config/patroni/patronictl.yaml, or
-    /// /etc/pgherd/pgherd.yml].
+    /// agent's [default: PATRONICTL_CONFIG_FILE, ~/.config/patroni/patronictl.yaml,
+    /// /etc/pgherd/pgherd.yml, or the file of this host's agent].
     #[arg(short = 'c', long = "config-file", value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// DCS address, as `[etcd3://][host][:port][/namespace]`. The other schemes are `etcd://` for
@@ -119,18 +119,26 @@ impl<'a> Session<'a> {
         variables: impl IntoIterator<Item = (String, String)>,
         console: &'a Console,
     ) -> Result<Self, Stop> {
-        let variables: HashMap<_, _> = variables.into_iter().collect();
+        let mut variables: HashMap<_, _> = variables.into_iter().collect();
         let given = |name: &str| variables.get(name).filter(|text| !text.is_empty());
+        let url = connection.dcs_url.as_ref().or_else(|| given("DCS_URL"));
+        let url = url.cloned();
         let explicit = connection.config.clone();
         let file = match explicit.or_else(|| config_file::from_variable(&variables)) {
             Some(file) => {
                 require_readable(&file, called_as)?;
                 Ok(file)
             }
-            None => config_file::for_cluster(&variables),
+            None => config_file::for_cluster(&variables, url.is_some()).map(|found| {
+                variables = found
+                    .variables
+                    .into_iter()
+                    .chain(variables.drain())
+                    .collect();
+                found.file
+            }),
         };
-        let url = connection.dcs_url.as_ref().or_else(|| given("DCS_URL"));
-        let url = url.map(|url| dcs_url::parse(url)).transpose()?;
+        let url = url.map(|url| dcs_url::parse(&url)).transpose()?;
         let settings =
             pgherd_node_config::load_client(file.as_deref().ok(), variables.clone(), url);
         let settings = settings.map_err(|e| Stop::Error(Error::from(e)))?;
@@ -146,7 +154,7 @@ impl<'a> Session<'a> {
             called_as,
             settings,
             backend: OnceCell::new(),
-            connection: connection.clone(),
+            connection: Connection::with_file(file.clone().ok()).or(connection),
             file,
         })
     }

@@ -42,6 +42,7 @@ mod guard;
 mod handover;
 mod haproxy;
 mod hooks;
+mod host_agents;
 mod https;
 mod init_cluster;
 mod lag;

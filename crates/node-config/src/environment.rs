@@ -90,6 +90,8 @@ pub fn read(
                     "{name} has no effect: the configuration is read from the specified file"
                 ));
             }
+            // The unit of Patroni's RPM passes this variable as the argument.
+            None if name == "PATRONI_CONFIG_LOCATION" => {}
             None => warnings.push(err!("{name}: unknown environment variable, ignored")),
         }
     }

@@ -92,7 +92,9 @@ pub use settings::bootstrap_method::BootstrapMethod;
 pub use settings::lockout::{admits_member, lockouts};
 pub use settings::managed_tls::ManagedTls;
 pub use settings::methods::ReplicaMethod;
-pub use settings::options::{DEFAULT_CTL_TIMEOUT, PostgresOptions, os_user, user_name};
+pub use settings::options::{
+    DEFAULT_CTL_TIMEOUT, PostgresOptions, known_user_name, os_user, user_name,
+};
 pub use settings::paths::{staging_dir, state_dir, uncreatable_reason};
 pub use settings::server_config::ServerConfig;
 pub use slots::align::align as align_slots;

@@ -256,14 +256,16 @@ pub fn os_user() -> String {
 
 /// The name of an operating system user, or `postgres` if it is unknown.
 pub fn user_name(uid: u32) -> String {
+    known_user_name(uid).unwrap_or_else(|| "postgres".to_owned())
+}
+
+/// The name of a user in `/etc/passwd`.
+pub fn known_user_name(uid: u32) -> Option<String> {
     let passwd = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
     let name_of = |line: &str| {
         let mut fields = line.split(':');
         let name = fields.next()?.to_owned();
         (fields.nth(1)?.parse::<u32>().ok()? == uid).then_some(name)
     };
-    passwd
-        .lines()
-        .find_map(name_of)
-        .unwrap_or_else(|| "postgres".to_owned())
+    passwd.lines().find_map(name_of)
 }

@@ -1,0 +1,86 @@
+//! Lists the agents of this host, pgherd or Patroni, with their configuration files.
+//!
+//! Commands load these files and run the programs that they name, possibly as root. Nothing that an
+//! arbitrary local user can arrange is therefore listed.
+
+mod command_line;
+mod process;
+mod unit;
+
+use process::Process;
+use std::path::{Path, PathBuf};
+pub use unit::Unit;
+
+/// An agent that is running, or that a unit starts at boot.
+pub struct HostAgent {
+    /// The absolute path of the configuration file or directory.
+    pub file: PathBuf,
+    /// The `PATRONI_*` variables of the agent, as far as this user may read them.
+    pub variables: Vec<(String, String)>,
+    /// `None` unless the agent is running.
+    pub pid: Option<i32>,
+    pub unit: Option<Unit>,
+}
+
+/// The running agents, the oldest first, and then the enabled units that are not running.
+pub fn list() -> Vec<HostAgent> {
+    let mut agents = Vec::new();
+    for Process {
+        pid,
+        file,
+        variables,
+        unit,
+    } in process::running()
+    {
+        let variables = variables.or_else(|| Some(unit.as_ref()?.variables.clone()));
+        agents.push(HostAgent {
+            file,
+            variables: for_configuration(variables.unwrap_or_default()),
+            pid: Some(pid),
+            unit,
+        });
+    }
+    for unit in unit::enabled(Path::new("/")) {
+        let is_listed = agents.iter().any(|it| it.unit_name() == Some(&unit.name));
+        if !is_listed && !is_missing(&unit.file) {
+            agents.push(HostAgent {
+                file: unit.file.clone(),
+                variables: for_configuration(unit.variables.clone()),
+                pid: None,
+                unit: Some(unit),
+            });
+        }
+    }
+    agents
+}
+
+impl HostAgent {
+    pub fn unit_name(&self) -> Option<&str> {
+        self.unit.as_ref().map(|unit| unit.name.as_str())
+    }
+}
+
+impl std::fmt::Display for HostAgent {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match (self.unit_name(), self.pid) {
+            (Some(unit), Some(_)) => write!(f, "{unit}, running"),
+            (Some(unit), None) => write!(f, "{unit}, enabled"),
+            (None, pid) => write!(f, "process {}", pid.unwrap_or_default()),
+        }
+    }
+}
+
+/// Follows symbolic links, as far as this user can.
+pub fn is_same_path(a: &Path, b: &Path) -> bool {
+    a == b || matches!((a.canonicalize(), b.canonicalize()), (Ok(a), Ok(b)) if a == b)
+}
+
+/// False for a path that this user may not examine.
+pub fn is_missing(path: &Path) -> bool {
+    matches!(path.try_exists(), Ok(false))
+}
+
+fn for_configuration(mut variables: Vec<(String, String)>) -> Vec<(String, String)> {
+    variables.retain(|(name, _)| name.starts_with("PATRONI_"));
+    variables
+}
