@@ -21,7 +21,7 @@
 //! - Values: `dynamic_config`, `config_change`, `schedule` (timestamps), `application` and `drivers`
 //!   (connection strings), and `installed_postgres`.
 //! - The terminal: `console`, `colour`, `progress`, `pager`, `editor` and `help`.
-//! - Output formats: `members` (the member list), `table` and `python_json`.
+//! - Output formats: `members` (the member list) and `table`.
 
 pub mod application;
 pub mod backup;
@@ -60,7 +60,6 @@ pub mod pager;
 pub mod patroni;
 pub mod pause;
 mod progress;
-pub mod python_json;
 pub mod query;
 pub mod reinit;
 pub mod reload;
@@ -93,6 +92,7 @@ use colour::{Colour, Palette};
 use config_file::NodeArguments;
 use console::Console;
 use pgherd_agent::logging::journal;
+use pgherd_api::python_json;
 use pgherd_node_config::log::levels::Level;
 use pgherd_types::Result;
 use session::{CalledAs, Connection};

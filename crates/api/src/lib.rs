@@ -11,7 +11,7 @@
 //! - Changes: `requests`, `operations`, `cluster_operation`, `backup`.
 //! - Between members: `early`.
 //! - Parsing: `document`, `lenient`, `field`, `text`, `verbatim`.
-//! - Shared by all documents: `schemas`, `headers`.
+//! - Shared by all documents: `schemas`, `headers`, `python_json`.
 
 #[macro_use]
 mod document;
@@ -28,6 +28,7 @@ pub mod headers;
 mod lenient;
 pub mod operations;
 pub mod probe;
+pub mod python_json;
 pub mod requests;
 pub mod schemas;
 pub mod status;
