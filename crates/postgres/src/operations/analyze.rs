@@ -8,17 +8,18 @@ use crate::data_dir::table_changes::Heap;
 use crate::server::Postgres;
 use crate::server::paced_analysis::PacedAnalysis;
 use crate::server::session::{DATABASES, STATEMENT_TIMEOUT, Session, own_address};
+use crate::sql::queries::checkpointer_pid;
+use pgherd_process::WorkTimer;
 use pgherd_process::task::spawn_blocking;
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::log_warning;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::time::sleep;
 use tokio_postgres::SimpleQueryRow;
 
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
-const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(3600);
 const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const ROUNDS_MAX: u32 = 5;
@@ -86,10 +87,8 @@ async fn analyze_all(server: &Postgres) -> Result<(), SqlError> {
     let Some(promoted_at) = watcher.column(PROMOTED_AT).await?.pop() else {
         return Ok(());
     };
-    let start = Instant::now();
-    while watcher.column(HAS_CHECKPOINT).await? != ["t"] && start.elapsed() < CHECKPOINT_TIMEOUT {
-        sleep(CHECKPOINT_POLL_INTERVAL).await;
-    }
+    let has_checkpoint = await_checkpoint(&watcher).await?;
+    let data_dir = has_checkpoint.then_some(options.data_dir.as_path());
     let mut analysis = PacedAnalysis::open(server).await?;
     let mut result = Ok(());
     for database in watcher.column(DATABASES).await? {
@@ -98,7 +97,7 @@ async fn analyze_all(server: &Postgres) -> Result<(), SqlError> {
                 Session::open_in(&database, &options, &address, STATEMENT_TIMEOUT).await?;
             let pid = session.column(PREPARE).await?.concat();
             let analyze = async {
-                let tables = due_tables(&session, &options.data_dir, &promoted_at).await?;
+                let tables = due_tables(&session, data_dir, &promoted_at).await?;
                 analyze_tables(&mut analysis, &session, &database, &tables).await
             };
             tokio::select! {
@@ -111,10 +110,29 @@ async fn analyze_all(server: &Postgres) -> Result<(), SqlError> {
     result.inspect(|()| log::info!("finished the analysis after the promotion"))
 }
 
-/// The names are quoted and qualified.
+/// Returns false if the checkpointer stalls before it has completed a checkpoint.
+async fn await_checkpoint(session: &Session) -> Result<bool, SqlError> {
+    let checkpointer = checkpointer_pid(session).await?;
+    let mut timer = WorkTimer::start();
+    while session.column(HAS_CHECKPOINT).await? != ["t"] {
+        if timer.is_stalled(STALL_TIMEOUT, || Vec::from_iter(checkpointer)) {
+            log::warn!(
+                "the checkpoint after the promotion has made no progress for {} s; analyzing all \
+                 tables, because their files may lack changes",
+                STALL_TIMEOUT.as_secs()
+            );
+            return Ok(false);
+        }
+        sleep(CHECKPOINT_POLL_INTERVAL).await;
+    }
+    Ok(true)
+}
+
+/// The names are quoted and qualified. Without a `data_dir` whose files are current, every candidate
+/// is due.
 async fn due_tables(
     session: &Session,
-    data_dir: &Path,
+    data_dir: Option<&Path>,
     promoted_at: &str,
 ) -> Result<Vec<String>, SqlError> {
     let query = CANDIDATES.replace("$1", promoted_at);
@@ -122,10 +140,11 @@ async fn due_tables(
     let mut due = Vec::new();
     while !candidates.is_empty() {
         let batch = candidates.split_off(candidates.len().saturating_sub(TABLES_PER_BATCH));
-        let data_dir = data_dir.to_owned();
+        let data_dir = data_dir.map(Path::to_owned);
         let read = move || {
             // In doubt, a table is analyzed.
-            let changed = (batch.iter()).filter(|row| has_changed(row, &data_dir) != Some(false));
+            let changed =
+                (batch.iter()).filter(|row| has_changed(row, data_dir.as_deref()) != Some(false));
             Vec::from_iter(changed.filter_map(|row| row.get("name")).map(str::to_owned))
         };
         due.extend(spawn_blocking(read).await.map_err(SqlError::Unreachable)?);
@@ -133,9 +152,9 @@ async fn due_tables(
     Ok(due)
 }
 
-fn has_changed(candidate: &SimpleQueryRow, data_dir: &Path) -> Option<bool> {
+fn has_changed(candidate: &SimpleQueryRow, data_dir: Option<&Path>) -> Option<bool> {
     let heap = Heap {
-        path: data_dir.join(candidate.get("path")?),
+        path: data_dir?.join(candidate.get("path")?),
         page_bytes: candidate.get("page_bytes")?.parse().ok()?,
         known_pages: candidate.get("pages")?.parse().ok()?,
         known_rows: candidate.get("rows")?.parse().ok()?,
