@@ -23,6 +23,7 @@ use pgherd_sql_client::conninfo::pair;
 use pgherd_state_file::names;
 use pgherd_types::{Error, Upstream, bail};
 use std::path::Path;
+use std::time::SystemTime;
 
 /// Clones the member `from`. PostgreSQL is left stopped and configured as its standby. A non-empty
 /// data directory is an error unless it is to be replaced, in which case it is kept until the clone
@@ -241,6 +242,7 @@ async fn by_repository(
     };
     let mut resumption = Resumption::default();
     loop {
+        let began = SystemTime::now();
         let restored = match Source::query(server, from).await {
             Ok(source) => restore_backup(server, (from, source), &repository).await,
             Err(cause) if in_place::has_partial_restore(server)? => return Err(cause),
@@ -248,7 +250,9 @@ async fn by_repository(
         };
         match restored {
             Err(OperationError::Failed(cause)) if in_place::has_partial_restore(server)? => {
-                if let Err(cause) = resumption.wait(&repository, cause) {
+                let has_progressed =
+                    resume_restore::has_progressed(&server.options.data_dir, began);
+                if let Err(cause) = resumption.wait(&repository, has_progressed, cause) {
                     return Ok(Err(cause));
                 }
                 in_place::require_own_contents(server)?;
