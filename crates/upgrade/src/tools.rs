@@ -13,7 +13,6 @@ use pgherd_postgres::server::control_data::major_version;
 use pgherd_postgres::server::files::readable_entries;
 use pgherd_postgres::server::programs::ProgramOutput;
 use pgherd_postgres::server::session::own_address;
-use pgherd_postgres::server::session_defaults::{as_options, of_tools};
 use pgherd_postgres::server::state_dir::{private_temp_dir, write_private};
 use pgherd_postgres::server::time_limit::TimeLimit;
 use pgherd_postgres::settings::libraries::ALLOWED_PLUGINS;
@@ -120,8 +119,6 @@ impl Tools<'_> {
         let server_version = major_version(&options.data_dir);
         self.require(version, tool, |command| {
             login.configure(command, server_version);
-            let defaults = as_options(of_tools(server_version));
-            command.env("PGOPTIONS", defaults);
             command
                 .arg(format!("--dbname={}", login.connection()))
                 .arg("--no-password")
