@@ -68,7 +68,7 @@ crate::conditions! {
     }
     /// The latest backup, or the last one of this member, has pages with an invalid checksum.
     BACKUP_DAMAGED {
-        id: "backup_damaged",
+        id: Condition::BACKUP_DAMAGED,
         severity: Critical,
         remedy: "reinitialize the damaged member, then run pgherd backup --full",
         is_logged: false,

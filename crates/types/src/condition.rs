@@ -51,6 +51,11 @@ pub struct Condition {
     pub cluster_wide: bool,
 }
 
+impl Condition {
+    /// The ID of the condition of a member on which a backup has found invalid pages.
+    pub const BACKUP_DAMAGED: &str = "backup_damaged";
+}
+
 impl fmt::Display for Condition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Error::from(self).fmt(f)

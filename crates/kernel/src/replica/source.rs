@@ -14,11 +14,8 @@
 use crate::{Reason, View};
 use alloc::vec::Vec;
 use pgherd_types::{
-    CloneMethods, Cluster, Lag, Member, Operation, Role, SyncMode, SyncName, Upstream,
+    CloneMethods, Cluster, Condition, Lag, Member, Operation, Role, SyncMode, SyncName, Upstream,
 };
-
-/// The condition of a member on which a backup has found invalid pages.
-const DAMAGED: &str = "backup_damaged";
 
 /// Does the `sync` key that applies in an election list this member, as a standby or as the leader?
 pub(super) fn is_in_sync_key(view: &View, cluster: &Cluster) -> bool {
@@ -144,7 +141,10 @@ fn fit_standbys<'c>(view: &'c View, cluster: &'c Cluster) -> Vec<&'c Member> {
             && !(doc.delays_replay || doc.replay_held_up || doc.shutting_down)
             && !(doc.tags.clonefrom || doc.tags.is_drained())
             && doc.trouble.is_none()
-            && doc.conditions.iter().all(|found| found.id != DAMAGED)
+            && doc
+                .conditions
+                .iter()
+                .all(|found| found.id != Condition::BACKUP_DAMAGED)
     };
     // Unlike a random offset, this one is the same for every attempt, so that each standby is tried
     // before the leader.
