@@ -49,3 +49,35 @@ fn a_failed_method_leaves_only_the_hidden_files_that_were_there_before() {
     work.failed(&server).unwrap();
     assert_eq!(fs::read_to_string(data.join(".walg.json")).unwrap(), "{}");
 }
+
+#[test]
+fn a_repeated_restore_keeps_the_configuration_of_the_member() {
+    const FILES: [&str; 2] = ["postgresql.auto.conf", "postgresql.base.conf"];
+    let temporary = tempfile::tempdir().unwrap();
+    let data = temporary.path().join("data");
+    fs::create_dir_all(&data).unwrap();
+    fs::write(data.join("PG_VERSION"), "15").unwrap();
+    let write = |text| {
+        for name in FILES {
+            fs::write(data.join(name), text).unwrap();
+        }
+    };
+    write("work_mem = '7MB'");
+    let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
+    let attempt = || {
+        save_own_files(&server).unwrap();
+        let work = begin_restore(&server, true).unwrap();
+        write("work_mem = '1MB' # from the backup");
+        work
+    };
+    // The first attempt is interrupted, and the second one fails.
+    attempt();
+    attempt().failed(&server).unwrap();
+    let work = attempt();
+    own_files::restore_with_configuration(&server).unwrap();
+    work.succeeded(&server).unwrap();
+    for name in FILES {
+        let text = fs::read_to_string(data.join(name)).unwrap();
+        assert_eq!(text, "work_mem = '7MB'", "{name}");
+    }
+}
