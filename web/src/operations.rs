@@ -305,7 +305,7 @@ async fn execute(
         let request = RequestConfig { edit, author };
         ask(requests, |r| &r.config, request, REQUEST_TIMEOUT)
             .await
-            .map(Response::reply_json)
+            .map(Response::config_reply)
     };
     let operate = async |request| {
         let message = RequestClusterOperation(request);

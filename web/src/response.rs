@@ -4,9 +4,11 @@
 use actix_web::http::{Method, StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse};
 use pgherd_api::operations::TextResponse;
+use pgherd_api::python_json;
 use pgherd_messages::cluster_requests::Reply;
 use pgherd_types::err;
 use serde::Serialize;
+use serde_json::Value;
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -44,6 +46,21 @@ impl Response {
             Err(e) => Self::error(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 err!("could not serialize the response", source = e),
+            ),
+        }
+    }
+    /// For the endpoints that Patroni has too, because scripts search their text.
+    pub fn patroni_json(code: StatusCode, body: &impl Serialize) -> Self {
+        Self::raw_json(code, python_json::line(body))
+    }
+    /// Like [`Self::patroni_json`], for the text of the dynamic configuration, which is stored
+    /// without spaces. The order of the keys is kept, because tools compare checksums of it.
+    pub fn config(text: &str) -> Self {
+        match serde_json::from_str::<Value>(text) {
+            Ok(config) => Self::patroni_json(StatusCode::OK, &config),
+            Err(e) => Self::error(
+                StatusCode::BAD_GATEWAY,
+                err!("the dynamic configuration is not valid JSON", source = e),
             ),
         }
     }
@@ -91,10 +108,10 @@ impl Response {
     pub fn reply(Reply { code, text }: Reply) -> Self {
         Self::text(status(code), text)
     }
-    /// An actor's reply as JSON, unless it is an error.
-    pub fn reply_json(Reply { code, text }: Reply) -> Self {
+    /// The reply to a configuration change: the new configuration, or an error.
+    pub fn config_reply(Reply { code, text }: Reply) -> Self {
         match status(code) {
-            code if code.is_success() => Self::raw_json(code, text),
+            code if code.is_success() => Self::config(&text),
             code => Self::error(code, &text),
         }
     }

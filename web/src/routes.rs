@@ -58,10 +58,12 @@ fn respond_to_read(
         Reading::Status => Response::raw_json(StatusCode::OK, status::text(status, now)),
         Reading::Cluster => cluster::document(status, now).map_or_else(
             || never_read(status),
-            |doc| Response::json(StatusCode::OK, &doc),
+            |doc| Response::patroni_json(StatusCode::OK, &doc),
         ),
         Reading::History => match &status.cluster {
-            Some((cluster, _)) => Response::json(StatusCode::OK, &cluster::history(cluster)),
+            Some((cluster, _)) => {
+                Response::patroni_json(StatusCode::OK, &cluster::history(cluster))
+            }
             None => never_read(status),
         },
         Reading::ClusterOperation(kind) => operation(status, kind),
@@ -122,13 +124,12 @@ fn operation(status: &NodeStatus, kind: OperationKind) -> Response {
     Response::json(StatusCode::OK, &document)
 }
 
-/// The dynamic configuration exactly as stored: tools compare checksums of it.
 fn config(status: &NodeStatus) -> Response {
     let Some((cluster, _)) = &status.cluster else {
         return never_read(status);
     };
     match cluster.config.as_ref().filter(|config| config.valid) {
-        Some(config) => Response::raw_json(StatusCode::OK, config.text.clone()),
+        Some(config) => Response::config(&config.text),
         None => Response::error(
             StatusCode::BAD_GATEWAY,
             "the cluster has no valid dynamic configuration",
@@ -140,7 +141,7 @@ fn config(status: &NodeStatus) -> Response {
 fn failsafe(status: &NodeStatus) -> Response {
     let members = status.cluster().and_then(|it| it.failsafe.as_ref());
     match members.filter(|_| status.settings.failsafe_mode) {
-        Some(members) => Response::json(StatusCode::OK, &FailsafeMembers(members.clone())),
+        Some(members) => Response::patroni_json(StatusCode::OK, &FailsafeMembers(members.clone())),
         None => Response::error(
             StatusCode::BAD_GATEWAY,
             "failsafe_mode is not enabled, or its members are not known",
@@ -360,8 +361,8 @@ mod tests {
     }
 
     #[test]
-    fn the_configuration_is_served_as_stored() {
-        let text = r#"{"ttl":  30, "a": 1}"#.to_owned();
+    fn the_configuration_is_served_in_the_stored_order() {
+        let text = r#"{"ttl":  30,"a":"ü"}"#.to_owned();
         let with = |valid| {
             let config = Some(ConfigKey {
                 mod_revision: Revision::new(1),
@@ -380,7 +381,7 @@ mod tests {
         };
         assert_eq!(
             respond_to_read(&Method::GET, "/config", "", &Arc::new(with(true)), NOW).body,
-            Some(text.clone())
+            Some(r#"{"ttl": 30, "a": "\u00fc"}"#.to_owned())
         );
         assert_eq!(
             respond_to_read(&Method::GET, "/config", "", &Arc::new(with(false)), NOW).code,

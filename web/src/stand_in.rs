@@ -52,7 +52,7 @@ async fn serve(
         connection::abort(&request);
     }
     let response = if is_healthy(&request, &state) {
-        Response::json(
+        Response::patroni_json(
             StatusCode::OK,
             &StandInStatus {
                 state: "running",

@@ -6,6 +6,7 @@
 //! responses would be wrong, because clients rely on the remaining lease time. Each published
 //! status is a new object, so the cache needs no invalidation.
 
+use pgherd_api::python_json;
 use pgherd_assessment::documents::status::{static_fields, timing};
 use pgherd_assessment::node::server;
 use pgherd_types::{Instant, NodeStatus};
@@ -36,10 +37,10 @@ pub fn text(status: &Arc<NodeStatus>, now: Instant) -> String {
         let cached = cached.insert(usable.unwrap_or_else(|| Cached::new(status, now, seen)));
         let mut text = String::with_capacity(cached.text.len() + DYNAMIC_BYTES);
         text.push_str(&cached.text);
-        let timing = serde_json::to_string(&timing(status, now)).unwrap_or_default();
+        let timing = python_json::line(&timing(status, now));
         let fields = timing.trim_matches(['{', '}']);
         if !fields.is_empty() {
-            text.push(',');
+            text.push_str(", ");
             text.push_str(fields);
         }
         text.push_str(CLOSING_BRACES);
@@ -48,13 +49,13 @@ pub fn text(status: &Arc<NodeStatus>, now: Instant) -> String {
 }
 
 /// Maximum size of the time-dependent fields, including their names and the closing braces.
-const DYNAMIC_BYTES: usize = 120;
+const DYNAMIC_BYTES: usize = 128;
 /// The `pgherd` object is last in the document, and the time-dependent fields are last in it.
 const CLOSING_BRACES: &str = "}}";
 
 impl Cached {
     fn new(status: &Arc<NodeStatus>, now: Instant, seen: bool) -> Self {
-        let mut text = serde_json::to_string(&static_fields(status, now)).unwrap_or_default();
+        let mut text = python_json::line(&static_fields(status, now));
         text.truncate(text.len().saturating_sub(CLOSING_BRACES.len()));
         Self {
             status: status.clone(),

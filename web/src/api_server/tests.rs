@@ -112,7 +112,7 @@ async fn every_method_is_served_and_status_changes_are_visible_immediately() {
     assert_eq!(ask(address, "HEAD /primary").await.0, 503);
     let (code, body) = ask(address, "GET /replica?lag=1kB").await;
     assert_eq!(code, 200);
-    assert!(body.contains(r#""role":"replica""#), "{body}");
+    assert!(body.contains(r#""role": "replica""#), "{body}");
     assert_eq!(ask(address, "GET /replica?lag=1mb").await.0, 400);
     for method in ["POST", "PUT", "PATCH", "DELETE", "BREW"] {
         assert_eq!(

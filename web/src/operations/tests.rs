@@ -219,7 +219,7 @@ async fn every_operation_reaches_its_actor_and_returns_the_reply() {
             "PATCH /config",
             r#"{"ttl":30}"#,
             200,
-            r#"{"ttl":30}"#,
+            r#"{"ttl": 30}"#,
             "Patch",
         ),
         (

@@ -16,8 +16,8 @@ use tokio::net::TcpStream;
 /// The values that depend on a clock, and their placeholders.
 const CLOCK_VALUES: [(&str, &str); 3] = [
     (
-        r#""(looked_ms_ago|leader_for_ms|dcs_lost_ms|promised_ms|age_ms|took_ms|after_ms)":\d+"#,
-        r#""$1":<ms>"#,
+        r#""(looked_ms_ago|leader_for_ms|dcs_lost_ms|promised_ms|age_ms|took_ms|after_ms)":( ?)\d+"#,
+        r#""$1":$2<ms>"#,
     ),
     (
         r#""(begun|ended)":"[\d-]{10}T[\d:]{8}\.\d{3}Z""#,
