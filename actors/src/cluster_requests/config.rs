@@ -295,8 +295,7 @@ mod tests {
         };
         for (text, keys) in [
             (r#"{"ttl":"soon"}"#, &["ttl"][..]),
-            (r#"{"ttl":-1}"#, &["ttl"]),
-            (r#"{"postgresql":[]}"#, &["postgresql"]),
+            (r#"{"postgresql":[1]}"#, &["postgresql"]),
             (
                 r#"{"pause":"maybe","synchronous_mode":7}"#,
                 &["pause", "synchronous_mode"],

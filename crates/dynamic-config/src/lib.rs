@@ -4,7 +4,7 @@
 //!
 //! An invalid value is reported, and its key keeps the previous value. Writers (the REST API and
 //! `edit-config`) reject new errors but tolerate existing ones, so that these do not block
-//! unrelated changes.
+//! unrelated changes. The harmless values in `tolerated` cause only warnings.
 
 mod backup;
 mod findings;
@@ -19,6 +19,7 @@ mod slots;
 mod sockets;
 mod standby_cluster;
 mod timings;
+mod tolerated;
 mod values;
 
 pub use backup::BackupSchedule;
@@ -90,8 +91,9 @@ impl std::error::Error for NotAnObject {}
 /// Parses a configuration. Keys with invalid values keep their value from `before`. `all_pgherd`
 /// means that all members run pgherd, which permits shorter timeouts than Patroni does.
 pub fn read(text: &str, before: &DynamicConfig, all_pgherd: bool) -> Result<Checked, NotAnObject> {
-    let map = object(text)?;
+    let mut map = object(text)?;
     let diagnostics = Diagnostics::default();
+    tolerated::correct(&mut map, "", &diagnostics);
     let document = Section::new(&map, "", &diagnostics);
     let standby_cluster = standby_cluster::read(&document, before.standby_cluster.as_ref());
     let section = document.section("postgresql");

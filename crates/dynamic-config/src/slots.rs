@@ -1,7 +1,7 @@
 //! Replication slot configuration.
 
 use crate::findings::{KEPT, Section};
-use crate::values::{bytes, flag};
+use crate::values::{bytes, flag, is_empty};
 use pgherd_types::{Decoding, Error, PermanentSlot, SlotKind, SlotMatcher, SlotSettings, err};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -94,9 +94,9 @@ fn permanent(
         if !is_slot_name(name) {
             let message = format!(
                 "Invalid permanent replication slot name '{name}': Slot name may only contain lower case letters, numbers, and \
-                 the underscore chars"
+                 the underscore chars; the slot is not created"
             );
-            document.config_error(key, &message, "the slot is not created");
+            document.warn(key, message);
             continue;
         }
         match permanent_slot(value) {
@@ -146,17 +146,6 @@ fn ignore(document: &Section<'_>, before: &[SlotMatcher]) -> Vec<SlotMatcher> {
         }
     }
     matchers
-}
-
-fn is_empty(value: &Value) -> bool {
-    match value {
-        Value::Null => true,
-        Value::Bool(on) => !on,
-        Value::Number(number) => number.as_u64() == Some(0),
-        Value::String(text) => text.is_empty(),
-        Value::Array(items) => items.is_empty(),
-        Value::Object(map) => map.is_empty(),
-    }
 }
 
 fn is_slot_name(name: &str) -> bool {

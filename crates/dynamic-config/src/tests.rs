@@ -57,6 +57,11 @@ fn parsed(key: &str, value: &Value) -> Option<String> {
         .then(|| format!("{:?}", checked.config))
 }
 
+fn is_tolerated(warnings: &[Error]) -> bool {
+    let is_correction = |text: String| text.contains(": invalid value, ");
+    warnings.iter().map(Error::to_string).any(is_correction)
+}
+
 /// A key, equivalent spellings of one value, and invalid values.
 type Row = (&'static str, Vec<Value>, Vec<Value>);
 
@@ -332,7 +337,7 @@ fn rows() -> Vec<Row> {
     ));
     let slots = |key| {
         let same = vec![json!({"a": {}}), json!({"a": {"type": "physical"}})];
-        (key, same, vec![json!("text"), json!([1]), json!({"A": {}})])
+        (key, same, vec![json!("text"), json!([1]), json!({"a": 1})])
     };
     rows.extend(["slots", "permanent_slots", "permanent_replication_slots"].map(slots));
     rows.push((
@@ -389,7 +394,7 @@ fn rows() -> Vec<Row> {
 }
 
 #[test]
-fn every_key_accepts_all_spellings_and_rejects_wrong_types() {
+fn every_key_accepts_all_spellings_and_reports_wrong_types() {
     for (key, same, wrong) in rows() {
         let default = parsed(key, &json!(null)).unwrap();
         let meant = parsed(key, &same[0]);
@@ -402,7 +407,13 @@ fn every_key_accepts_all_spellings_and_rejects_wrong_types() {
             assert_eq!(parsed(key, value), meant, "{key}: {value}");
         }
         for value in &wrong {
-            assert_eq!(parsed(key, value), None, "{key}: {value} is invalid");
+            let warnings = checked(&text(key, value)).warnings;
+            let is_reported = warnings.iter().any(|it| it.to_string().starts_with(key));
+            assert!(is_reported, "{key}: {value} is invalid");
+            assert!(
+                parsed(key, value).is_none() || is_tolerated(&warnings),
+                "{key}: {value} is rejected unless it is corrected"
+            );
         }
         assert_eq!(
             parsed(key, &json!("")).as_ref(),
@@ -427,7 +438,7 @@ fn invalid_value_keeps_the_previous_one() {
     let right = r#"{"ttl":60,"pause":true,"maximum_lag_on_failover":7,"slots":{"a":{}},"standby_cluster":{"host":"far"},
         "postgresql":{"use_slots":false,"parameters":{"jit":"off","work_mem":"8MB"},"pg_hba":["a"],"before_stop":"/x"}}"#;
     let before = checked(right).config;
-    let wrong = r#"{"ttl":[1],"pause":"perhaps","maximum_lag_on_failover":"1MB","slots":5,"standby_cluster":"x",
+    let wrong = r#"{"ttl":[1],"pause":"perhaps","maximum_lag_on_failover":-1,"slots":5,"standby_cluster":"x",
         "postgresql":{"use_slots":"x","parameters":{"jit":[1],"work_mem":"8MB"},"pg_hba":"a","before_stop":5}}"#;
     let after = after(&before, wrong);
     assert_eq!(after.config, before);
@@ -442,7 +453,7 @@ fn invalid_value_keeps_the_previous_one() {
             .to_string()
             .starts_with("postgresql.parameters.jit: ")
     }));
-    let invalid = read(r#"{"postgresql":[]}"#, &before, true).unwrap().config;
+    let invalid = read(r#"{"postgresql":[1]}"#, &before, true).unwrap().config;
     assert_eq!(
         (invalid.postgresql, invalid.settings.use_slots),
         (before.postgresql, false)
@@ -464,7 +475,7 @@ fn primary_start_timeout_is_unset_unless_a_valid_value_was_given() {
     assert_eq!(seconds("{}", set), (Some(60), 60));
     assert_eq!(seconds(set, "{}"), (None, 300));
     assert_eq!(seconds("{}", invalid), (None, 300));
-    assert_eq!(seconds(set, invalid), (Some(60), 60));
+    assert_eq!(seconds(set, invalid), (None, 300));
     // Zero concerns crashes only. A start or restart is allowed the default.
     assert_eq!(
         seconds("{}", r#"{"master_start_timeout":0}"#),
@@ -498,11 +509,9 @@ fn only_new_errors_block_a_change() {
         []
     );
     for text in [
-        r#"{"ttl":20,"postgresql":{"parameters":[]}}"#,
+        r#"{"ttl":20,"postgresql":{"parameters":[1]}}"#,
         r#"{"slots":"text"}"#,
-        r#"{"ttl":0}"#,
-        r#"{"ttl":20.5}"#,
-        r#"{"slots":{"no-name":{}}}"#,
+        r#"{"ttl":"30ms"}"#,
         "[]",
     ] {
         assert_eq!(new("{}", text).len(), 1, "{text}");
@@ -546,7 +555,7 @@ fn timings_follow_the_rule() {
     );
     assert_eq!(
         timings(r#"{"ttl":0,"loop_wait":0,"retry_timeout":0}"#, true),
-        (3, 1, 1, 3)
+        (20, 1, 3, 3)
     );
     assert_eq!(
         timings(r#"{"ttl":20,"loop_wait":10,"retry_timeout":8}"#, true),
@@ -628,12 +637,12 @@ fn malformed_input_does_not_panic() {
             "{text:.20}"
         );
     }
-    let extreme = r#"{"ttl":1e300,"loop_wait":-1,"retry_timeout":18446744073709551615,"member_slots_ttl":"9999999999999999999d",
+    let extreme = r#"{"ttl":1e300,"loop_wait":1e300,"retry_timeout":18446744073709551615,"member_slots_ttl":"9999999999999999999d",
         "maximum_lag_on_failover":-5,"max_timelines_history":1.5e17,"primary_start_timeout":"é1min","dcs_outage_demote":{}}"#;
     let checked = checked(extreme);
     assert_eq!(
         (checked.config, checked.config_errors.len()),
-        (nothing(), 8),
+        (nothing(), 7),
         "{:?}",
         checked.warnings
     );

@@ -6,10 +6,23 @@ use crate::findings::Diagnostics;
 use pgherd_types::{Settings, err};
 use std::time::Duration;
 
+/// The minimums, in seconds.
+pub(crate) const PATRONI_TTL_MIN: u64 = 20;
+pub(crate) const PATRONI_RETRY_TIMEOUT_MIN: u64 = 3;
+pub(crate) const LOOP_WAIT_MIN: u64 = 1;
+
 pub(crate) fn correct(settings: &mut Settings, all_pgherd: bool, diagnostics: &Diagnostics) {
-    let (ttl_min, retry_min) = if all_pgherd { (3, 1) } else { (20, 3) };
+    let (ttl_min, retry_min) = match all_pgherd {
+        true => (3, 1),
+        false => (PATRONI_TTL_MIN, PATRONI_RETRY_TIMEOUT_MIN),
+    };
     raise("ttl", &mut settings.ttl, ttl_min, diagnostics);
-    raise("loop_wait", &mut settings.loop_wait, 1, diagnostics);
+    raise(
+        "loop_wait",
+        &mut settings.loop_wait,
+        LOOP_WAIT_MIN,
+        diagnostics,
+    );
     raise(
         "retry_timeout",
         &mut settings.retry_timeout,
@@ -39,7 +52,8 @@ pub(crate) fn correct(settings: &mut Settings, all_pgherd: bool, diagnostics: &D
     ));
 }
 
-/// Raises a value to its minimum, as Patroni does. Zero is reported as an error.
+/// Raises a value to its minimum, as Patroni does. A duration with a unit that amounts to zero,
+/// such as `30ms`, is reported as an error.
 fn raise(key: &str, value: &mut Duration, min_s: u64, diagnostics: &Diagnostics) {
     let given = value.as_secs();
     if given >= min_s {

@@ -29,6 +29,18 @@ pub fn is_set(value: &Value) -> bool {
     !value.is_null() && *value != ""
 }
 
+/// True for the values that Patroni treats like an absent one.
+pub(crate) fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(on) => !on,
+        Value::Number(number) => number.as_u64() == Some(0),
+        Value::String(text) => text.is_empty(),
+        Value::Array(items) => items.is_empty(),
+        Value::Object(map) => map.is_empty(),
+    }
+}
+
 /// `true`, `on`, `yes`, `1` and their opposites, in any case.
 pub fn flag(value: &Value) -> Option<bool> {
     match value {
