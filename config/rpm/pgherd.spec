@@ -1,4 +1,4 @@
-# Packages the tree that `scripts/install` creates. `make rpm` passes its path.
+# Packages the tree that `scripts/install` and `scripts/install-patroni` create. `make rpm` passes its path.
 Name: pgherd
 Version: %{pgherd_version}
 Release: 1
@@ -21,20 +21,23 @@ can replace it one node at a time. The package does not start the service: run
 "pgherd init --members", then "systemctl enable --now pgherd".
 
 %package patroni
-Summary: pgherd under the names patroni and patronictl
+Summary: pgherd as a replacement for the package patroni
 BuildArch: noarch
-Requires: pgherd
-Provides: patroni
+Requires: pgherd = %{version}-%{release}
+# The packages for each DCS require Patroni's exact release. A name without a version matches them all.
+Provides: patroni, patroni-consul, patroni-etcd, patroni-zookeeper
+# With Obsoletes, `dnf upgrade` would replace Patroni unasked.
 Conflicts: patroni
 
 %description patroni
-Provides the commands patroni and patronictl as links to pgherd, for systemd
-units, scripts and deployment tools that were written for Patroni.
+Provides the commands patroni and patronictl as links to pgherd, and the unit
+patroni.service.
+
+Installing this package on a running Patroni member restarts that member, and
+its PostgreSQL server, under pgherd. Upgrades restart nothing.
 
 %install
 cp -a %{tree}/. %{buildroot}/
-ln -s pgherd %{buildroot}/usr/bin/patroni
-ln -s pgherd %{buildroot}/usr/bin/patronictl
 
 %pre
 # The same user that the PostgreSQL packages create.
@@ -55,6 +58,38 @@ if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then systemctl --no-reload disabl
 %postun
 if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
 
+%post patroni
+# Patroni is removed after this scriptlet, and then stops and disables patroni.service.
+if [ "$1" = 1 ] && [ -d /run/systemd/system ]; then
+    /usr/share/pgherd/patroni-units >/run/pgherd-patroni.running || :
+    if systemctl --quiet is-enabled patroni.service; then touch /run/pgherd-patroni.enabled; fi
+fi
+
+%posttrans patroni
+if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
+if [ -e /run/pgherd-patroni.enabled ]; then systemctl --quiet enable patroni.service || :; fi
+if [ -s /run/pgherd-patroni.running ]; then xargs systemctl restart </run/pgherd-patroni.running || :; fi
+rm -f /run/pgherd-patroni.enabled /run/pgherd-patroni.running
+
+%preun patroni
+# When Patroni replaces this package, its files are already installed.
+if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
+    if [ -L /usr/bin/patroni ]; then
+        /usr/share/pgherd/patroni-units | xargs --no-run-if-empty systemctl stop || :
+        systemctl --no-reload disable patroni.service || :
+    else
+        /usr/share/pgherd/patroni-units >/run/pgherd-patroni.running || :
+        xargs --no-run-if-empty systemctl stop </run/pgherd-patroni.running || :
+    fi
+fi
+
+%postun patroni
+if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
+    systemctl daemon-reload || :
+    if [ -s /run/pgherd-patroni.running ]; then xargs systemctl start </run/pgherd-patroni.running || :; fi
+    rm -f /run/pgherd-patroni.running
+fi
+
 %files
 %attr(700, postgres, postgres) %dir /etc/pgherd
 %attr(600, postgres, postgres) %config(noreplace) /etc/pgherd/pgherd.yml
@@ -72,3 +107,7 @@ if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
 %files patroni
 %attr(-, root, root) /usr/bin/patroni
 %attr(-, root, root) /usr/bin/patronictl
+%attr(-, root, root) /usr/lib/systemd/system/patroni.service
+%attr(-, root, root) /usr/lib/systemd/system/patroni.service.d
+%attr(-, root, root) /usr/lib/systemd/system/patroni@.service.d
+%attr(-, root, root) /usr/share/pgherd
