@@ -119,6 +119,11 @@ class Etcd:
         entries = self.read("kv/range", {"key": _encode(key)}).get("kvs")
         return base64.b64decode(entries[0].get("value", "")).decode() if entries else None
 
+    def keys(self, prefix: str) -> list[str]:
+        """The names of the keys with this prefix, which must end in a slash."""
+        response = self.read("kv/range", {"key": _encode(prefix), "range_end": _encode(prefix[:-1] + "0"), "keys_only": True})
+        return [base64.b64decode(entry["key"]).decode() for entry in response.get("kvs", [])]
+
     def create_revision(self, key: str) -> str:
         """Changes if the key is deleted and created again."""
         return self.read("kv/range", {"key": _encode(key)})["kvs"][0]["create_revision"]
