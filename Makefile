@@ -111,7 +111,7 @@ $(addprefix prepare-,$(SYSTEM_SUITES)): prepare-%:
 prepare-hosts: old-package
 prepare-packages prepare-image: dist
 prepare-packages prepare-image prepare-install:
-	sh scripts/install-deps buildah cpio debootstrap dpkg-dev git iproute2 rpm
+	sh scripts/install-deps buildah cpio createrepo-c debootstrap dnf dpkg-dev git iproute2 rpm
 prepare-lint:
 	sh scripts/venv lint
 prepare-explore:

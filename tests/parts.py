@@ -102,6 +102,7 @@ GATE = (
         "pages.test_manual_major_upgrade",
         "backups.test_recovery_with_another_tool[pgBackRest]",
     ),
+    system("hosts.patroni", "patroni"),
     Part("packages.debian", {"PART": "debian"}, Share.CORE),
     system(
         "busy.failovers",

@@ -10,9 +10,9 @@ from manual.server import Server
 CONFIG = "/etc/pgherd/pgherd.yml"
 
 
-def repack(checkout: Path, version: str, destination: Path, conffile: bool = False) -> None:
+def repack(checkout: Path, version: str, destination: Path, conffile: bool = False, name: str = "pgherd") -> None:
     """The release has a different sample. With `conffile`, dpkg owns the configuration, as in early releases."""
-    (package,) = checkout.glob("target/packages/pgherd_*.deb")
+    (package,) = checkout.glob(f"target/packages/{name}_*.deb")
     with tempfile.TemporaryDirectory() as directory:
         tree = Path(directory, "tree")
         subprocess.run(["dpkg-deb", "--raw-extract", package, tree], check=True)

@@ -1,4 +1,4 @@
-"""The migration guide: from Patroni to pgherd and back."""
+"""The migration guide for hosts without packages: from Patroni to pgherd and back."""
 
 import shutil
 
@@ -11,12 +11,15 @@ from .reader import EXTERNAL_ETCD, STATE_TIMEOUT, Reader
 from .server import Server
 
 GUIDE = "docs/start/migrating-from-patroni.md"
+WITHOUT_PACKAGES = "## Hosts without packages"
+PGHERD = "sudo -u postgres PATRONICTL_CONFIG_FILE=/etc/patroni.yml pgherd"
 # Up to this heading, the page only sets up the servers and etcd.
 PGHERD_HEADING = "## Setting up pgherd"
 PATRONI_UNIT = """[Service]
 User=postgres
 EnvironmentFile=-/etc/default/patroni
-ExecStart={agent} /etc/patroni.yml
+ExecStart=/usr/local/bin/patroni /etc/patroni.yml
+ExecReload=/bin/kill -HUP $MAINPID
 KillMode=process
 [Install]
 WantedBy=multi-user.target
@@ -46,7 +49,7 @@ PGBACKREST_LOG_LEVEL_FILE=off
 """
 # Replication must ignore this password, and scripts must not see the agent's variable.
 PGHERD_ONLY_ENVIRONMENT = "[Service]\nEnvironment=PGPASSWORD=of-another-role PATRONI_LOG_LEVEL=INFO\n"
-DROP_INS = "/etc/systemd/system/pgherd.service.d"
+DROP_INS = "/etc/systemd/system/patroni.service.d"
 
 
 def pgbackrest(server: Server, command: str) -> None:
@@ -80,7 +83,10 @@ def sample_config(server: Server) -> str:
 
 def start_patroni(server: Server, patroni: Product, config: str, replicas: int) -> None:
     server.path("/etc/patroni.yml").write_text(config)
-    server.path("/etc/systemd/system/patroni.service").write_text(PATRONI_UNIT.format(agent=" ".join(map(str, patroni.agent))))
+    server.path("/etc/systemd/system/patroni.service").write_text(PATRONI_UNIT)
+    for name, command in (("patroni", patroni.agent), ("patronictl", patroni.cli)):
+        server.path(f"/usr/local/bin/{name}").write_text(f'#!/bin/sh\nexec {" ".join(map(str, command))} "$@"\n')
+        server.path(f"/usr/local/bin/{name}").chmod(0o755)
     server.check("sudo systemctl enable --now patroni")
     wait_for_replicas(server, replicas)
 
@@ -118,7 +124,7 @@ def config_modes(server: Server) -> str:
 def assert_callback_is_unrestricted(server: Server) -> None:
     output = server.path(f"{CALLBACK}.out")
     output.unlink(missing_ok=True)
-    server.check("sudo systemctl reload pgherd")
+    server.check("sudo systemctl reload patroni")
     seen = wait_until("the callback under /home has run", output.read_text)
     assert "PGBACKREST_STANZA=demo" in seen and "PATRONI_" not in seen, seen
     assert "NoNewPrivs:\t0" in seen, "sudo would fail"
@@ -126,16 +132,18 @@ def assert_callback_is_unrestricted(server: Server) -> None:
 
 def restart_agent_with(server: Server, hardening: str) -> None:
     server.path(f"{DROP_INS}/hardening.conf").write_text(hardening)
-    server.check("sudo systemctl daemon-reload; sudo -u postgres pgherd pause --wait; sudo systemctl restart pgherd; sudo -u postgres pgherd resume --wait")
+    server.check(f"sudo systemctl daemon-reload; {PGHERD} pause --wait; sudo systemctl restart patroni")
+    wait_until("the agent runs", lambda: server.check("curl -fsS localhost:8008/primary"))
+    server.check(f"{PGHERD} resume --wait")
 
 
 def assert_sandbox_cannot_cause_an_outage(primary: Server) -> None:
     hardening = (REPOSITORY / "config/hardening.conf").read_text()
-    restart = f"sudo -u postgres pgherd restart demo {primary.name} --force"
+    restart = f"{PGHERD} restart demo {primary.name} --force"
     started_at = primary.sql("SELECT pg_postmaster_start_time()")
 
     restart_agent_with(primary, hardening.replace("-/etc/postgresql", ""))
-    for command in ("sudo -u postgres pgherd check /etc/pgherd/pgherd.yml", "sudo -u postgres pgherd doctor", restart):
+    for command in (f"{PGHERD} check /etc/patroni.yml", f"{PGHERD} doctor", restart):
         status, output = primary.run(command)
         assert status != 0 and CONFIG_DIR in output and "ReadWritePaths" in output, f"{command}: {output}"
     assert primary.sql("SELECT pg_postmaster_start_time()") == started_at
@@ -146,11 +154,28 @@ def assert_sandbox_cannot_cause_an_outage(primary: Server) -> None:
     write_and_archive(primary, "sandbox")
 
 
+def migrate(reader: Reader) -> None:
+    """The guide shows the first replica. Afterwards, pg3 is the primary."""
+    pg1, pg2, pg3 = reader.servers.values()
+    reader.follow(GUIDE, after=WITHOUT_PACKAGES)
+    (switch,) = (block.commands for block in pages.blocks(GUIDE) if "ln -s" in block.commands)
+    for server in (pg2, pg1):
+        if server is pg1:
+            pg3.check(f"{PGHERD} switchover --candidate pg3 --force")
+            wait_for_replicas(pg3, 2)
+        server.check(switch)
+        wait_until(f"pgherd runs on {server.name}", lambda: server.check("curl -fsS localhost:8008/replica"))
+        wait_for_replicas(pg3, 2)
+    for server in reader.servers.values():
+        assert server.check("readlink /proc/$(systemctl show --value --property=MainPID patroni)/exe") == "/usr/local/bin/pgherd"
+        assert "pgherd-mounts.conf" in server.check("systemctl cat patroni")
+
+
 def test_migration_from_patroni(reader: Reader, patroni: Product) -> None:
     prepare_servers(reader)
     for replicas, server in enumerate(reader.servers.values()):
         start_patroni(server, patroni, sample_config(server), replicas)
-    reader.follow(GUIDE)
+    migrate(reader)
 
 
 def test_migration_and_rollback_on_debian_with_pgbackrest(reader: Reader, patroni: Product) -> None:
@@ -159,12 +184,13 @@ def test_migration_and_rollback_on_debian_with_pgbackrest(reader: Reader, patron
     for replicas, server in enumerate(servers):
         start_patroni(server, patroni, create_debian_cluster(server), replicas)
         server.path(DROP_INS).mkdir()
+        # It applies from the next start of the unit.
         server.path(f"{DROP_INS}/scripts.conf").write_text(PGHERD_ONLY_ENVIRONMENT)
     write_and_archive(pg1, "patroni")
     modes = [config_modes(server) for server in servers]
 
-    reader.follow(GUIDE)
-    pg3.check("sudo -u postgres pgherd restart demo pg3 --force")
+    migrate(reader)
+    pg3.check(f"{PGHERD} restart demo pg3 --force")
     write_and_archive(pg3, "pgherd")
     assert [config_modes(server) for server in servers] == modes
     for server in servers:
@@ -172,13 +198,13 @@ def test_migration_and_rollback_on_debian_with_pgbackrest(reader: Reader, patron
     assert_callback_is_unrestricted(pg3)
     assert_sandbox_cannot_cause_an_outage(pg3)
 
-    stop_pgherd, start_patroni_again = pages.commands(GUIDE, "## Rolling back to Patroni")
+    (roll_back,) = pages.scripts(GUIDE, "### Rolling back without packages")
     # pg3 is the primary, so the replicas come first.
     for server in servers:
         wait_for_replicas(server, 2)
-        server.check(stop_pgherd)
+        server.check(f"sudo systemctl stop patroni; rm -f {DROP_INS}/{{scripts,hardening}}.conf")
         server.check(f"(cd / && sudo -u postgres {postgres_bin_dir()}/pg_resetwal --dry-run {DATA_DIR})")
-        server.check(start_patroni_again)
+        server.check(roll_back)
         wait_until(f"Patroni runs on {server.name}", lambda: "overwritten by Patroni" in server.path(f"{CONFIG_DIR}/postgresql.conf").read_text())
         wait_until(f"PostgreSQL runs on {server.name}", lambda: server.sql("SELECT 1"))
     wait_for_replicas(pg1, 2)
