@@ -332,7 +332,7 @@ fn postgresql_validates_the_parameters_that_a_request_changes() {
     let before = stored();
     for (section, name, value, cause) in [
         ("parameters", "wal_level", json!(7), "replica or logical"),
-        ("parameters", "max_connections", json!(5), "between 25"),
+        ("parameters", "max_connections", json!("5OO"), "between 25"),
         ("parameters", "work_mem", json!("16mb"), "Valid units"),
         ("parameters", "work_mem", json!("1kB"), "valid range"),
         ("parameters_replica", "jit", json!("perhaps"), "Boolean"),

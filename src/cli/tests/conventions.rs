@@ -64,7 +64,7 @@ fn edit_config_warns_about_unknown_keys_and_unvalidated_parameters() {
             "did you mean synchronous_mode?",
         ),
         (["-p", "work_mem=16mb"], 0, "parameters were not validated"),
-        (["-p", "wal_level=minimal"], 1, "must be replica or logical"),
+        (["-p", "wal_level=logcal"], 1, "must be replica or logical"),
         (["-s", "ttl=20\u{a0}"], 1, "non-breaking space"),
     ] {
         let output = stage.run_as(

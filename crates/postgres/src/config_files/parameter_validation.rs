@@ -1,15 +1,16 @@
 //! Validates PostgreSQL parameters before they are stored, for `edit-config`, the REST API and
 //! `check`. The installed `postgres` binary is the authority, so no running server is needed.
 //!
-//! An invalid value is an error. An unknown name is only a warning, because the parameter may be
-//! meant for the next major version. `postgres` accepts any value for the parameters of extensions.
+//! An invalid value is an error, unless it is empty or below one of pgherd's minimums. An unknown name
+//! is only a warning, because the parameter may be meant for the next major version. `postgres`
+//! accepts any value for the parameters of extensions.
 
 use crate::config_files::format::render;
 use crate::config_files::parameter_check::READABLE_MESSAGES;
 use crate::process::error::{Outcome, Tried};
 use crate::server::programs::ProgramOutput;
 use crate::server::redaction::without_values;
-use crate::settings::controlled::{is_controlled, unmet_requirement};
+use crate::settings::controlled::{default_suffices, is_controlled, unmet_requirement};
 use crate::settings::options::PostgresOptions;
 use crate::settings::server_config::{is_recovery_parameter, is_user_recovery_parameter};
 use pgherd_dynamic_config::{DynamicConfig, Overlay, Parameters, RoleClass, nearest};
@@ -89,10 +90,17 @@ pub fn validate_changed_parameters(
     changed.retain(|parameter| {
         let requirement = unmet_requirement(&parameter.name, &parameter.value)
             .filter(|_| parameter.section == PARAMETERS);
-        let error = requirement.map(|text| parameter.message(&err!("must be {text}")));
-        let is_met = error.is_none();
-        report.errors.extend(error);
-        is_met
+        match &requirement {
+            Some(text) if default_suffices(&parameter.name, &parameter.value) => {
+                let warning = err!("must be {text}; using the default");
+                report.warnings.push(parameter.message(&warning));
+            }
+            Some(text) => report
+                .errors
+                .push(parameter.message(&err!("must be {text}"))),
+            None => {}
+        }
+        requirement.is_none()
     });
     match binaries {
         Some(options) => validate(options, &changed, &mut report),
@@ -155,10 +163,11 @@ fn validate(options: &PostgresOptions, parameters: &[Parameter], report: &mut Pa
         options,
         started_at: Instant::now(),
         unknown: Vec::new(),
-        errors: &mut report.errors,
+        report,
     };
     let result = validator.validate(parameters);
-    report.warnings = validator.unknown_name_warnings();
+    let unknown = validator.unknown_name_warnings();
+    report.warnings.extend(unknown);
     report.not_validated = result.err().map(|error| error.to_string());
 }
 
@@ -166,7 +175,7 @@ struct Validator<'a> {
     options: &'a PostgresOptions,
     started_at: Instant,
     unknown: Vec<&'a Parameter>,
-    errors: &'a mut Vec<Error>,
+    report: &'a mut ParameterReport,
 }
 
 impl<'a> Validator<'a> {
@@ -211,7 +220,11 @@ impl<'a> Validator<'a> {
         let unknown = ["unrecognized configuration parameter", "syntax error"];
         match unknown.iter().any(|start| cause.cause().starts_with(start)) {
             true => self.unknown.push(parameter),
-            false => self.errors.push(parameter.message(&cause)),
+            false if parameter.value.is_empty() => {
+                let warning = err!("empty value, treated as unset");
+                self.report.warnings.push(parameter.message(&warning));
+            }
+            false => self.report.errors.push(parameter.message(&cause)),
         }
         Ok(())
     }
@@ -273,4 +286,31 @@ fn cause(stderr: &str) -> Error {
         }
     }
     Error::from(causes.join("; ")).with_hints(hints)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_value_below_the_minimum_is_only_a_warning() {
+        for (name, harmless, harmful) in [
+            ("max_connections", "10", "5OO"),
+            ("max_connections", "", "1000000"),
+            ("max_wal_senders", "0", "many"),
+            ("max_locks_per_transaction", "-1", "many"),
+            ("wal_keep_size", "0", "1gb"),
+            ("wal_level", "minimal", "logcal"),
+            ("hot_standby", "off", "perhaps"),
+            ("wal_log_hints", "", "perhaps"),
+        ] {
+            for (value, expected) in [(harmless, (1, 0)), (harmful, (0, 1))] {
+                let text = json!({"postgresql": {"parameters": {name: value}}}).to_string();
+                let report = validate_changed_parameters(None, "{}", &text);
+                let counts = (report.warnings.len(), report.errors.len());
+                assert_eq!(counts, expected, "{text}");
+            }
+        }
+    }
 }

@@ -84,6 +84,20 @@ pub(crate) fn unmet_requirement(name: &str, value: &str) -> Option<String> {
     (!is_valid).then(|| accepted.describe())
 }
 
+/// Is an invalid value empty or merely too low? Its default then provides all that was requested.
+pub(crate) fn default_suffices(name: &str, value: &str) -> bool {
+    let value = value.trim();
+    let rule = RULES.iter().find(|(known, ..)| *known == name);
+    let is_too_low = match rule.map_or(LOCKS_ACCEPTED, |rule| rule.2) {
+        _ if name == "wal_keep_size" => units::parse(value, "MB").is_some(),
+        Accepted::On => switch(value).is_some(),
+        Accepted::Boolean => false,
+        Accepted::WalLevel => value.eq_ignore_ascii_case("minimal"),
+        Accepted::Between(min, _) => units::integer(value).is_some_and(|it| it < min),
+    };
+    value.is_empty() || is_too_low
+}
+
 fn keeps_enough_wal(size: &str) -> bool {
     units::parse(size, "MB").is_some_and(|mb| mb >= WAL_KEEP_MIN_MB)
 }
