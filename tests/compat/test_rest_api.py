@@ -23,6 +23,8 @@ def test_json_is_formatted_alike(cluster):
     assert patch(leader, {"failsafe_mode": True}).text == text
     expected, actual = (list(node.rest.get("/patroni").json()) for node in (theirs, ours))
     assert [key for key in actual if key in expected] == expected
+    expected, actual = (list(node.rest.get("/cluster").json()["members"][1]) for node in (theirs, ours))
+    assert [key for key in actual if key in expected] == expected
     patch(ours, {"failsafe_mode": None, "note": None})
 
 

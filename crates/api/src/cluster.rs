@@ -69,12 +69,12 @@ document! {
         scheduled_restart?: Option<Map<String, Value>>,
         #[schema(value_type = Object)]
         tags?: Map<String, Value>,
-        receive_lsn?: Option<String>,
         receive_lag?: Option<Lag>,
-        replay_lsn?: Option<String>,
+        receive_lsn?: Option<String>,
         replay_lag?: Option<Lag>,
-        lsn?: Option<String>,
+        replay_lsn?: Option<String>,
         lag?: Option<Lag>,
+        lsn?: Option<String>,
         pgherd?: MemberExtension,
     }
 

@@ -26,8 +26,8 @@ fn the_document_lists_members_by_name() {
             r#""host":"10.0.0.1","port":5432,"timeline":2},"#,
             r#"{"name":"pg2","role":"replica","state":"streaming","api_url":"http://10.0.0.2:8008/patroni","#,
             r#""host":"10.0.0.2","port":5432,"timeline":2,"tags":{"clonefrom":true,"zone":"b","weight":1.5},"#,
-            r#""receive_lsn":"0/1000032","receive_lag":50,"replay_lsn":"0/1000000","replay_lag":100,"#,
-            r#""lsn":"0/1000032","lag":50}],"scope":"demo","pgherd":{"age_ms":250}}"#,
+            r#""receive_lag":50,"receive_lsn":"0/1000032","replay_lag":100,"replay_lsn":"0/1000000","#,
+            r#""lag":50,"lsn":"0/1000032"}],"scope":"demo","pgherd":{"age_ms":250}}"#,
         )
     );
     assert_eq!(document(&NodeStatus::default(), NOW), None);
@@ -73,8 +73,8 @@ fn a_member_with_an_empty_document_is_shown_as_unknown() {
     assert_eq!(
         member_json(&members(&cluster, SyncMode::Off)[0], WallTime(0)).to_string(),
         concat!(
-            r#"{"name":"pg1","role":"replica","state":"","api_url":null,"receive_lsn":"unknown","receive_lag":"unknown","#,
-            r#""replay_lsn":"unknown","replay_lag":"unknown","lsn":"unknown","lag":"unknown"}"#
+            r#"{"name":"pg1","role":"replica","state":"","api_url":null,"receive_lag":"unknown","receive_lsn":"unknown","#,
+            r#""replay_lag":"unknown","replay_lsn":"unknown","lag":"unknown","lsn":"unknown"}"#
         )
     );
 }
