@@ -166,6 +166,19 @@ impl MemberDoc {
         self.role == Some(Role::Uninitialized) && self.is_down()
     }
 
+    /// Whether the member runs an earlier version of Patroni. False if its version is unknown.
+    pub fn predates(&self, patroni: (u32, u32, u32)) -> bool {
+        let parse = |version: &str| {
+            let mut parts = version.split('.').map(|part| part.parse::<u32>().ok());
+            let mut next = || parts.next().unwrap_or(Some(0));
+            Some((next()?, next()?, next()?))
+        };
+        self.version
+            .as_deref()
+            .and_then(parse)
+            .is_some_and(|it| it < patroni)
+    }
+
     pub fn is_streaming(&self) -> bool {
         self.replication_state.as_deref() == Some("streaming")
     }

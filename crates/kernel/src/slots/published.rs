@@ -73,18 +73,11 @@ fn retained(view: &View, now: Instant) -> Vec<String> {
 
 /// The position for the legacy optime key, if any member is too old to read `status`.
 pub fn legacy_optime(cluster: &Cluster, optime: Lsn) -> Option<Lsn> {
-    let old = |version: &String| parts(version).is_some_and(|version| version < STATUS_KEY_SINCE);
     cluster
         .members
         .values()
-        .any(|member| member.doc.version.as_ref().is_some_and(old))
+        .any(|member| member.doc.predates(STATUS_KEY_SINCE))
         .then_some(optime)
-}
-
-fn parts(version: &str) -> Option<(u32, u32, u32)> {
-    let mut parts = version.split('.').map(|part| part.parse::<u32>().ok());
-    let mut next = || parts.next().unwrap_or(Some(0));
-    Some((next()?, next()?, next()?))
 }
 
 #[cfg(test)]
