@@ -84,7 +84,7 @@ def processes(server: Server, unit: str) -> tuple[str, str]:
     return unit_property(server, unit, "MainPID"), server.sql("SELECT pg_postmaster_start_time()")
 
 
-def settle(servers: list[Server], synchronous: bool = True) -> Server:
+def settle(servers: list[Server]) -> Server:
     """Waits until all members stream from one primary, and returns it."""
 
     def primary() -> Server:
@@ -92,7 +92,7 @@ def settle(servers: list[Server], synchronous: bool = True) -> Server:
         assert found.sql("SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'") == str(len(servers) - 1)
         members = json.loads(found.check(f"curl -fsS {found.address}:8008/cluster"))["members"]
         assert len(members) == len(servers)
-        assert not synchronous or "sync_standby" in (member["role"] for member in members)
+        assert "sync_standby" in (member["role"] for member in members)
         assert {member["state"] for member in members} <= {"running", "streaming"}
         return found
 
@@ -139,9 +139,9 @@ def test_migration_reboot_clone_and_rollback_under_writes(reader: Reader, new_se
     files = [server.check(FILES) for server in servers]
     with writing(dsn) as writer:
 
-        def step(name: str, synchronous: bool = True) -> Server:
+        def step(name: str) -> Server:
             print(f"\n  {name}", end="")
-            primary, since = settle(servers, synchronous), time.monotonic()
+            primary, since = settle(servers), time.monotonic()
             wait_until(f"a commit after {name}", lambda: writer.acks_since(since))
             return primary
 
@@ -177,8 +177,7 @@ def test_migration_reboot_clone_and_rollback_under_writes(reader: Reader, new_se
             server.check(f"apt-get install -y python3-etcd; {ROLL_BACK}")
             wait_until(f"Patroni runs on {server.name}", lambda: agent(server, INSTANCE) == "python3")
             wait_for_role(server, "health")
-            # See the limitation in the guide: Patroni 3.0.2 does not report that it is streaming.
-            step(f"the rollback of {server.name}", synchronous=server is primary)
+            step(f"the rollback of {server.name}")
 
     for server in servers:
         wait_until(f"{server.name} has every commit", lambda: not missing_rows(f"host={server.address} user=postgres password=secret", writer.acks))

@@ -179,6 +179,11 @@ impl MemberDoc {
             .is_some_and(|it| it < patroni)
     }
 
+    /// Whether the agent never reports `replication_state`, like the Patroni of Debian 12.
+    pub fn omits_replication_state(&self) -> bool {
+        self.predates((3, 0, 4))
+    }
+
     pub fn is_streaming(&self) -> bool {
         self.replication_state.as_deref() == Some("streaming")
     }

@@ -105,6 +105,8 @@ fn agent_report(view: &View, report: &PeerReport, probed_at: Instant, now: Insta
     let (identities, name) = (&view.sync.identities, SyncName::from(&report.name));
     let since = identities.connected_since(&name);
     match &report.response {
+        // Such an agent can never confirm a connection, so its PostgreSQL has to.
+        _ if member.is_some_and(|it| it.doc.omits_replication_state()) => AgentReport::Unavailable,
         PeerResponse::Status(status) => {
             let own_address = MemberDoc::endpoint_of(&view.me.conn_url);
             // Patroni and older releases do not report their upstream.

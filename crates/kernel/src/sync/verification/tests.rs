@@ -270,6 +270,31 @@ fn a_member_that_may_stream_under_another_name_confirms_nothing() {
     assert!(leader.excludes_member());
 }
 
+#[test]
+fn postgresql_decides_for_a_patroni_that_never_reports_streaming() {
+    for (position, is_own) in [(2000, true), (1000, false)] {
+        let mut leader = Leader::new(SyncMode::On);
+        let mut cluster = Cluster::clone(leader.view.cluster.get().unwrap());
+        let doc = &mut cluster.members.get_mut(&"c".into()).unwrap().doc;
+        (doc.version, doc.replication_state) = (Some("3.0.2".into()), None);
+        let (cluster, read_at) = (Arc::new(cluster), leader.now.mono);
+        (leader.view).apply(Observation::Cluster { cluster, read_at }, leader.now);
+        let response = PeerResponse::Status(PeerStatus {
+            streams: None,
+            ..said(1000)
+        });
+        leader.observes(&[7]).probes(response).observes(&[7]);
+        leader
+            .commits(2000)
+            .observes(&[7])
+            .queries(Some((1, position)));
+        assert_eq!(
+            (leader.is_verified(), leader.excludes_member()),
+            (is_own, !is_own)
+        );
+    }
+}
+
 /// The connection is new, and the member's agent gives no usable response.
 fn without_agent() -> [Leader; 2] {
     [silent(), PeerResponse::Unreadable("no such host".into())].map(|response| {
