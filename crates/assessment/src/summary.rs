@@ -72,6 +72,7 @@ pub fn summary(inputs: &Inputs) -> Summary {
         is_leader: leader == Some(&key.name),
         listed,
         probe: inputs.survey.get(&key.name),
+        has_walsender: observed::has_walsender(inputs.survey, key),
     });
     let observed = Observed {
         status,

@@ -1,6 +1,6 @@
 //! Adds to the key and the response of each Patroni member what a pgherd member would report.
 
-use super::{Observations, members, slots};
+use super::{Inspection, Observations, members, slots};
 use crate::hosts::differences;
 use pgherd_api::Field;
 use pgherd_api::probe::Probe;
@@ -8,8 +8,6 @@ use pgherd_api::status::{Status, StatusExtension};
 use pgherd_conditions::server::SERVER_DIFFERS;
 use pgherd_types::{Member, MemberDoc};
 use std::sync::Arc;
-
-const STREAMING: &str = "streaming";
 
 pub(super) fn complete(read: &Observations) -> Observations {
     let mut completed = read.clone();
@@ -38,10 +36,10 @@ pub(super) fn complete(read: &Observations) -> Observations {
 fn completed_response(read: &Observations, member: &Member, response: &Status) -> Status {
     let mut response = response.clone();
     let inspection = read.inspections.get(&member.name);
-    // Patroni reports this state from version 3.0.4 on.
-    let streams = inspection.is_some_and(|it| it.server.streaming) || has_walsender(read, member);
-    if response.replication_state.is_unset() && streams {
-        response.replication_state = Field::Valid(STREAMING.to_owned());
+    if let Some(Inspection { server, .. }) = inspection
+        && member.doc.omits_replication_state()
+    {
+        response.replication_state = Field::or_absent(server.replication_state().map(Into::into));
     }
     response.pgherd = Field::or_absent(inspection.map(|it| StatusExtension {
         local_commits: Field::Valid(it.server.sync.local_commits.clone()),
@@ -51,21 +49,12 @@ fn completed_response(read: &Observations, member: &Member, response: &Status) -
     response
 }
 
-fn has_walsender(read: &Observations, member: &Member) -> bool {
-    let responses = read.survey.keys().filter_map(|name| read.response(name));
-    responses.flat_map(|it| &it.replication).any(|sender| {
-        sender.application_name.as_deref() == Some(&*member.name.application_name())
-            && sender.state == STREAMING
-    })
-}
-
 /// Patroni writes the key once per `loop_wait`, so its positions are replaced by the response's.
 fn completed_key(read: &Observations, member: &Member, response: Option<&Status>) -> MemberDoc {
     let mut doc = member.doc.clone();
-    if let Some((response, xlog)) = response.and_then(|it| Some((it, it.xlog.get()?))) {
+    if let Some(xlog) = response.and_then(|it| it.xlog.get()) {
         (doc.receive_lsn, doc.replay_lsn) = (xlog.received_location, xlog.replayed_location);
         doc.xlog_location = xlog.location.or(doc.receive_lsn.max(doc.replay_lsn));
-        doc.replication_state = response.replication_state.as_str().map(str::to_owned);
     }
     let Some(inspection) = read.inspections.get(&member.name) else {
         // A delayed standby must have this tag.

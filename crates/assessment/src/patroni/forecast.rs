@@ -56,7 +56,7 @@ fn sync_key(cluster: &Cluster) -> Option<SyncKey> {
     let leader = &cluster.leader.as_ref()?.name;
     let standby = cluster
         .other_members(leader)
-        .find(|it| it.doc.is_streaming() && it.doc.is_eligible() && it.doc.tags.allows_sync())?;
+        .find(|it| it.doc.is_running() && it.doc.is_eligible() && it.doc.tags.allows_sync())?;
     Some(SyncKey {
         leader: Some(leader.clone()),
         standbys: [(&standby.name).into()].into(),

@@ -124,6 +124,8 @@ fn the_obstacles_of_patronis_election_prevent_a_failover() {
 #[test]
 fn a_replica_of_an_old_patroni_streams_if_its_upstream_lists_it() {
     let mut read = healthy();
+    let member = read.cluster.members.get_mut(&"pg2".into()).unwrap();
+    (member.doc.version, member.doc.replication_state) = (Some("3.0.2".into()), None);
     let mut replica = replica_at(POSITION);
     replica.as_object_mut().unwrap().remove("replication_state");
     respond(&mut read, "pg2", replica);

@@ -2,7 +2,7 @@
 
 use crate::operation_progress::{is_planned_stop, pausing_upgrade};
 use pgherd_api::cluster::ClusterMember;
-use pgherd_api::probe::Probe;
+use pgherd_api::probe::{Probe, Survey};
 use pgherd_api::status::{Status, StatusExtension};
 use pgherd_membership::StoreStatus;
 use pgherd_types::{Cluster, Lsn, Member, NodeStatus, SyncKey, SyncName, Upgrade, UpgradePhase};
@@ -33,6 +33,8 @@ pub struct ObservedMember<'a> {
     pub listed: &'a ClusterMember,
     /// `None` if the member has just joined or has no `api_url`.
     pub probe: Option<&'a Probe>,
+    /// Another member reports that it streams WAL to this one.
+    pub has_walsender: bool,
 }
 
 impl<'a> Observed<'a> {
@@ -173,6 +175,7 @@ impl<'a> ObservedMember<'a> {
     /// `streaming` or `in archive recovery`.
     pub fn replication_state(&self) -> Option<&'a str> {
         let state = match self.reported() {
+            _ if self.has_walsender && self.key.doc.omits_replication_state() => Some("streaming"),
             Some(document) => document.replication_state.as_str(),
             None => self.key.doc.replication_state.as_deref(),
         };
@@ -210,6 +213,15 @@ impl<'a> ObservedMember<'a> {
     pub fn has_abandoned_data(&self) -> bool {
         self.extension().is_some_and(|own| own.has_abandoned_data)
     }
+}
+
+pub fn has_walsender(survey: &Survey, member: &Member) -> bool {
+    let name = member.name.application_name();
+    let mut senders = survey.values().flat_map(|probe| match probe {
+        Probe::Responded(document) => document.replication.as_slice(),
+        Probe::Unreachable(_) | Probe::Invalid(_) => &[],
+    });
+    senders.any(|it| it.application_name.as_deref() == Some(&*name) && it.state == "streaming")
 }
 
 pub fn names<'a>(members: impl IntoIterator<Item = &'a ObservedMember<'a>>) -> Vec<&'a str> {
