@@ -3,8 +3,8 @@
 //! The checks are read-only: they do not write, stop or start anything. Every remote request has a
 //! deadline.
 //!
-//! - This host: `user`, `file`, `machine`, `data`, `boot`, `clock`, `addresses`, `certificates`,
-//!   `virtual_ip`.
+//! - This host: `user`, `file`, `machine`, `data`, `boot`, `units`, `clock`, `addresses`,
+//!   `certificates`, `virtual_ip`.
 //! - This member: `agent`, `postgresql`, `wal`, `pgbouncer`, `backup`, `recovery`, `witness`.
 //! - An external DCS: `dcs`, `dcs_api`, `dcs_remedies`, `consul`, `kubernetes`, `zookeeper`.
 //! - The managed store: `store`, `store_host`.
@@ -36,6 +36,7 @@ mod postgresql;
 mod recovery;
 mod store;
 mod store_host;
+mod units;
 mod upgrade;
 mod user;
 mod virtual_ip;
@@ -155,6 +156,8 @@ struct Node<'a> {
     postgres_running: bool,
     /// False if the agent cannot run as the current user, whose permissions are then irrelevant.
     is_agent_user: bool,
+    /// The name of the agent's systemd service.
+    service: String,
     /// Nothing that could affect the cluster is attempted then, not even a write that must fail.
     runs_patroni: bool,
 }
@@ -172,6 +175,7 @@ pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report)
         runs_patroni: agent::is_patroni(settings, &api).await,
         postgres_running: find_postmaster(&options.data_dir).is_some(),
         is_agent_user: wrong_user.is_none(),
+        service: crate::host_agents::service_for(path),
         options,
     };
     (report.scope, report.name) = (
@@ -212,6 +216,7 @@ pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report)
     report.add("data_directory", data::check(&node));
     report.add("backups", backup::check_version(&node.options));
     checklist::check_host(&node, report);
+    units::check(path, settings, report);
     if !node.runs_patroni {
         agent::check(&node, &api, cluster, report).await;
     }

@@ -20,11 +20,12 @@ pub struct HostAgent {
     /// `None` unless the agent is running.
     pub pid: Option<i32>,
     pub unit: Option<Unit>,
+    pub is_enabled: bool,
 }
 
 /// The running agents, the oldest first, and then the enabled units that are not running.
 pub fn list() -> Vec<HostAgent> {
-    let mut agents = Vec::new();
+    let mut agents: Vec<HostAgent> = Vec::new();
     for Process {
         pid,
         file,
@@ -37,21 +38,39 @@ pub fn list() -> Vec<HostAgent> {
             file,
             variables: for_configuration(variables.unwrap_or_default()),
             pid: Some(pid),
+            is_enabled: false,
             unit,
         });
     }
     for unit in unit::enabled(Path::new("/")) {
-        let is_listed = agents.iter().any(|it| it.unit_name() == Some(&unit.name));
-        if !is_listed && !is_missing(&unit.file) {
+        let mut listed = agents.iter_mut();
+        if let Some(agent) = listed.find(|it| it.unit_name() == Some(&unit.name)) {
+            agent.is_enabled = true;
+        } else if !is_missing(&unit.file) {
             agents.push(HostAgent {
                 file: unit.file.clone(),
                 variables: for_configuration(unit.variables.clone()),
                 pid: None,
+                is_enabled: true,
                 unit: Some(unit),
             });
         }
     }
     agents
+}
+
+/// The name of the service for this file, for hints. Advising `pgherd` to a member that runs under
+/// Patroni's unit would start a second agent.
+pub fn service_for(file: &Path) -> String {
+    let stem = file.file_stem().unwrap_or_default().to_string_lossy();
+    let installed = ["pgherd", "patroni", &format!("patroni@{stem}")]
+        .map(|name| Unit::load(Path::new("/"), &format!("{name}.service")));
+    let in_use = list().into_iter().map(|agent| agent.unit);
+    let mut units = in_use.chain(installed).flatten();
+    match units.find(|unit| is_same_path(&unit.file, file)) {
+        Some(unit) => unit.name.trim_end_matches(".service").to_owned(),
+        None => "pgherd".to_owned(),
+    }
 }
 
 impl HostAgent {
@@ -63,8 +82,8 @@ impl HostAgent {
 impl std::fmt::Display for HostAgent {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match (self.unit_name(), self.pid) {
-            (Some(unit), Some(_)) => write!(f, "{unit}, running"),
-            (Some(unit), None) => write!(f, "{unit}, enabled"),
+            (Some(unit), Some(_)) => write!(f, "{unit} (running)"),
+            (Some(unit), None) => write!(f, "{unit} (enabled)"),
             (None, pid) => write!(f, "process {}", pid.unwrap_or_default()),
         }
     }
@@ -76,7 +95,7 @@ pub fn is_same_path(a: &Path, b: &Path) -> bool {
 }
 
 /// False for a path that this user may not examine.
-pub fn is_missing(path: &Path) -> bool {
+fn is_missing(path: &Path) -> bool {
     matches!(path.try_exists(), Ok(false))
 }
 

@@ -108,7 +108,7 @@ fn candidates() -> Vec<(Found, String)> {
     let mut agents = host_agents::list();
     agents.retain(|it| it.pid.is_some() || !is_sample(&it.file));
     let of_agent = |agent: HostAgent| {
-        let name = format!("{} ({agent})", agent.file.display());
+        let name = format!("{} of {agent}", agent.file.display());
         let (file, variables) = (agent.file, agent.variables);
         (Found { file, variables }, name)
     };

@@ -66,7 +66,7 @@ pub async fn check(node: &Node<'_>, api: &Api, cluster: Option<&Cluster>, report
         // The state directory may be unreadable for this user.
         Err(cause) if !node.is_agent_user => Some(Diagnosis::new(
             err!("the agent does not respond", source = cause),
-            "check `systemctl status pgherd`",
+            format!("check `systemctl status {}`", node.service),
         )),
         // `doctor` also validates a node before its first start.
         Err(_) if matches!(state_dir.try_exists(), Ok(false)) => {
@@ -77,7 +77,10 @@ pub async fn check(node: &Node<'_>, api: &Api, cluster: Option<&Cluster>, report
                 true => "the agent is not running, so no agent manages the running PostgreSQL",
                 false => "neither the agent nor PostgreSQL is running",
             },
-            "start the agent with `systemctl start pgherd`; if it exits, see `journalctl -u pgherd`",
+            format!(
+                "start the agent with `systemctl start {0}`; if it exits, see `journalctl -u {0}`",
+                node.service
+            ),
         )),
     };
     report.add("agent", problem);

@@ -5,6 +5,7 @@ use super::command_line;
 use pgherd_postgres::command_words;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// In the order of precedence.
@@ -43,16 +44,20 @@ pub fn enabled(root: &Path) -> Vec<Unit> {
 impl Unit {
     /// `None` if the unit is missing or masked, or does not start an agent with a file.
     pub fn load(root: &Path, name: &str) -> Option<Self> {
+        let main = with_template(name)
+            .iter()
+            .flat_map(|it| places(root, it))
+            .find(|it| it.exists())?;
+        let target = main.canonicalize().ok()?;
+        let target = target.file_name()?.to_str()?;
+        // An alias is a link to the unit.
+        let name = if target.contains('@') { name } else { target };
         let stem = name.strip_suffix(".service")?;
-        let (prefix, instance) = stem.split_once('@').unwrap_or((stem, ""));
-        let template = format!("{prefix}@.service");
-        let names = [name, if instance.is_empty() { name } else { &template }];
-        let places = |name: &str| DIRECTORIES.map(|it| root.join(it).join(name));
-        let main = names.into_iter().flat_map(places).find(|it| it.exists())?;
+        let instance = stem.split_once('@').unwrap_or_default().1;
         let mut texts = vec![fs::read_to_string(main).ok().filter(|it| !it.is_empty())?];
         let mut drop_ins = BTreeMap::new();
-        let directories = names.into_iter().flat_map(|it| places(&format!("{it}.d")));
-        for file in directories.flat_map(|it| entries(&it)) {
+        let directories = with_template(name).map(|it| places(root, &format!("{it}.d")));
+        for file in directories.concat().into_iter().flat_map(|it| entries(&it)) {
             if file.extension().is_some_and(|it| it == "conf") {
                 drop_ins.entry(file.file_name()?.to_owned()).or_insert(file);
             }
@@ -78,6 +83,14 @@ impl Unit {
     /// The last value of a setting.
     pub fn setting(&self, key: &str) -> Option<&str> {
         self.values(key).pop()
+    }
+
+    /// False for Patroni, which is a Python script.
+    pub fn starts_pgherd(&self) -> bool {
+        let (command, mut magic) = (self.command(), [0; 2]);
+        let program = command.first().filter(|it| !it.contains("python"));
+        let read = program.map(|it| fs::File::open(it)?.read_exact(&mut magic));
+        matches!(read, Some(Ok(()))) && &magic != b"#!"
     }
 
     /// An empty assignment resets the list.
@@ -119,6 +132,15 @@ impl Unit {
     }
 }
 
+fn with_template(name: &str) -> [String; 2] {
+    let template = name.split_once('@').map(|it| format!("{}@.service", it.0));
+    [name.to_owned(), template.unwrap_or_else(|| name.to_owned())]
+}
+
+fn places(root: &Path, name: &str) -> [PathBuf; DIRECTORIES.len()] {
+    DIRECTORIES.map(|it| root.join(it).join(name))
+}
+
 fn service_section(text: &str) -> Vec<(String, String)> {
     let lines = text.lines().map(str::trim);
     let lines: Vec<_> = lines.filter(|it| !it.starts_with(['#', ';'])).collect();
@@ -127,7 +149,9 @@ fn service_section(text: &str) -> Vec<(String, String)> {
         if line.starts_with('[') {
             is_service = line == "[Service]";
         } else if is_service {
-            settings.extend(assignment(line));
+            // `TimeoutSec` also sets the stop timeout.
+            let line = line.replace("TimeoutSec", "TimeoutStopSec");
+            settings.extend(assignment(&line));
         }
     }
     settings

@@ -144,3 +144,48 @@ found
 "#;
     assert_lines(script, &["/etc/pgherd/pgherd.yml", "/srv/own.yml"]);
 }
+
+#[test]
+fn doctor_reports_a_second_agent_and_an_unsuitable_unit() {
+    let script = r#"
+doctor() { pgherd doctor "$@" | grep 'two agents\|patroni.*\.service' || echo none; }
+member /etc/patroni/15-main.yml && member /etc/patroni/16-other.yml
+enable patroni@15-main '/srv/bin/patroni /etc/patroni/%%i.yml\nTimeoutSec=30'
+enable patroni@16-other '/srv/bin/patroni /etc/patroni/%%i.yml'
+doctor /etc/patroni/15-main.yml
+ln -sf "$PROGRAM" /srv/bin/patroni
+doctor /etc/patroni/15-main.yml
+mkdir $units/patroni@.service.d
+printf '[Service]\nRestart=always\nTimeoutStopSec=infinity\nKillMode=process\n' >$units/patroni@.service.d/a.conf
+doctor /etc/patroni/15-main.yml
+pgherd doctor /etc/patroni/15-main.yml | grep 'systemctl status'
+sed 's/^name: a/name: b/' /etc/patroni/15-main.yml >/etc/pgherd/pgherd.yml
+enable pgherd '/srv/bin/pgherd run /etc/pgherd/pgherd.yml'
+doctor
+"#;
+    assert_lines(
+        script,
+        &[
+            "none",
+            "patroni@15-main.service does not restart a crashed agent",
+            "Restart=always and TimeoutStopSec=infinity and KillMode=process",
+            "none",
+            "systemctl status patroni@15-main",
+            "pgherd.service (enabled), and patroni@15-main.service (enabled)",
+            "systemctl disable --now patroni@15-main.service",
+        ],
+    );
+}
+
+#[test]
+fn doctor_names_the_younger_of_two_running_agents() {
+    let script = r#"
+member /srv/one.yml
+enable patroni '/srv/bin/patroni /srv/one.yml'
+agent postgres /srv/one.yml
+pgherd doctor | grep -c 'two agents' || true
+agent postgres /srv/one.yml
+pgherd doctor | grep -c "pause.*terminate process $!;"
+"#;
+    assert_lines(script, &["0", "1"]);
+}

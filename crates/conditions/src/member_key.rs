@@ -113,7 +113,7 @@ crate::conditions! {
     RESTART_AGENT {
         id: Program::Agent.restart_id(),
         severity: Advice,
-        remedy: "pgherd pause --wait, then systemctl restart pgherd there, then pgherd resume",
+        remedy: "pgherd pause --wait, then restart the agent's service there, then pgherd resume",
     }
     /// The executable or a library of a witness has been replaced since it started.
     RESTART_WITNESS {

@@ -46,6 +46,10 @@ impl GeneratedFile {
         }))
     }
 
+    pub fn path(&self) -> &Path {
+        self.file.path()
+    }
+
     pub fn check_writable(&self) -> Result<()> {
         self.file.probe().map_err(|e| self.write_error(e))
     }

@@ -53,7 +53,7 @@ pub async fn write(target: &Path, file: &Path, report: &Value) -> Result<()> {
         "configuration.json",
         pgherd_node_config::merged(Some(file), variables())?,
     );
-    bundle.add("journal.log", journal());
+    bundle.add("journal.log", journal(file));
     if let Err(cause) = bundle.add_cluster(file).await {
         bundle.add("cluster.txt", Err(cause.into_error()));
     }
@@ -175,11 +175,12 @@ fn tail(path: &Path) -> Result<String> {
 }
 
 /// The output explains it if this user may not read the journal.
-fn journal() -> Result<String> {
-    let arguments =
-        "20 journalctl --identifier=pgherd --lines=10000 --output=short-iso-precise --no-pager";
+fn journal(file: &Path) -> Result<String> {
+    let service = crate::host_agents::service_for(file);
+    let arguments = "20 journalctl --identifier=pgherd --identifier=patroni --lines=10000 --output=short-iso-precise --no-pager";
     let output = Command::new("timeout")
         .args(arguments.split(' '))
+        .arg(format!("--identifier={service}"))
         .output()?;
     Ok(String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned())
 }

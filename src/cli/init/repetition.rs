@@ -108,14 +108,12 @@ pub fn update_secrets(
     } else {
         "restart"
     };
-    let suffix = if generated["postgresql"].is_null() {
-        "-witness"
+    let service = if generated["postgresql"].is_null() {
+        "pgherd-witness".to_owned()
     } else {
-        ""
+        crate::host_agents::service_for(file.path())
     };
-    eprintln!(
-        "Updated the secrets. Apply them with:\n\n    sudo systemctl {verb} pgherd{suffix}\n"
-    );
+    eprintln!("Updated the secrets. Apply them with:\n\n    sudo systemctl {verb} {service}\n");
     Ok(())
 }
 
