@@ -217,6 +217,7 @@ pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report)
     report.add("backups", backup::check_version(&node.options));
     checklist::check_host(&node, report);
     units::check(path, settings, report);
+    machine::check_requirements(path, &node, cluster, report);
     if !node.runs_patroni {
         agent::check(&node, &api, cluster, report).await;
     }

@@ -8,8 +8,12 @@ mod process;
 mod unit;
 
 use process::Process;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 pub use unit::Unit;
+
+/// The default `PATH` of a systemd service.
+const SERVICE_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// An agent that is running, or that a unit starts at boot.
 pub struct HostAgent {
@@ -17,6 +21,8 @@ pub struct HostAgent {
     pub file: PathBuf,
     /// The `PATRONI_*` variables of the agent, as far as this user may read them.
     pub variables: Vec<(String, String)>,
+    /// Its `PATH`, if this user may read it.
+    pub search_path: Option<String>,
     /// `None` unless the agent is running.
     pub pid: Option<i32>,
     pub unit: Option<Unit>,
@@ -25,38 +31,30 @@ pub struct HostAgent {
 
 /// The running agents, the oldest first, and then the enabled units that are not running.
 pub fn list() -> Vec<HostAgent> {
-    let mut agents: Vec<HostAgent> = Vec::new();
-    for Process {
-        pid,
-        file,
-        variables,
-        unit,
-    } in process::running()
-    {
-        let variables = variables.or_else(|| Some(unit.as_ref()?.variables.clone()));
-        agents.push(HostAgent {
-            file,
-            variables: for_configuration(variables.unwrap_or_default()),
-            pid: Some(pid),
-            is_enabled: false,
-            unit,
-        });
-    }
+    let running = |process: Process| {
+        let of_unit = || Some(process.unit.as_ref()?.variables.clone());
+        let variables = process.variables.or_else(of_unit).unwrap_or_default();
+        HostAgent::new(process.file, variables, Some(process.pid), process.unit)
+    };
+    let mut agents: Vec<_> = process::running().into_iter().map(running).collect();
     for unit in unit::enabled(Path::new("/")) {
         let mut listed = agents.iter_mut();
         if let Some(agent) = listed.find(|it| it.unit_name() == Some(&unit.name)) {
             agent.is_enabled = true;
-        } else if !is_missing(&unit.file) {
-            agents.push(HostAgent {
-                file: unit.file.clone(),
-                variables: for_configuration(unit.variables.clone()),
-                pid: None,
-                is_enabled: true,
-                unit: Some(unit),
-            });
+        } else if !matches!(unit.file.try_exists(), Ok(false)) {
+            let (file, variables) = (unit.file.clone(), unit.variables.clone());
+            agents.push(HostAgent::new(file, variables, None, Some(unit)));
         }
     }
     agents
+}
+
+/// The `PATH` of this file's agent, or else that of this process.
+pub fn search_path_for(file: &Path) -> OsString {
+    let agent = list().into_iter().find(|it| is_same_path(&it.file, file));
+    let path = agent.and_then(|it| it.search_path).map(OsString::from);
+    path.or_else(|| std::env::var_os("PATH"))
+        .unwrap_or_else(|| SERVICE_PATH.into())
 }
 
 /// The name of the service for this file, for hints. Advising `pgherd` to a member that runs under
@@ -74,6 +72,25 @@ pub fn service_for(file: &Path) -> String {
 }
 
 impl HostAgent {
+    fn new(
+        file: PathBuf,
+        mut variables: Vec<(String, String)>,
+        pid: Option<i32>,
+        unit: Option<Unit>,
+    ) -> Self {
+        let path = variables.iter().find(|(name, _)| name == "PATH");
+        let search_path = path.map(|(_, value)| value.clone());
+        variables.retain(|(name, _)| name.starts_with("PATRONI_"));
+        Self {
+            file,
+            variables,
+            search_path: search_path.or_else(|| unit.as_ref().map(|_| SERVICE_PATH.to_owned())),
+            pid,
+            unit,
+            is_enabled: pid.is_none(),
+        }
+    }
+
     pub fn unit_name(&self) -> Option<&str> {
         self.unit.as_ref().map(|unit| unit.name.as_str())
     }
@@ -92,14 +109,4 @@ impl std::fmt::Display for HostAgent {
 /// Follows symbolic links, as far as this user can.
 pub fn is_same_path(a: &Path, b: &Path) -> bool {
     a == b || matches!((a.canonicalize(), b.canonicalize()), (Ok(a), Ok(b)) if a == b)
-}
-
-/// False for a path that this user may not examine.
-fn is_missing(path: &Path) -> bool {
-    matches!(path.try_exists(), Ok(false))
-}
-
-fn for_configuration(mut variables: Vec<(String, String)>) -> Vec<(String, String)> {
-    variables.retain(|(name, _)| name.starts_with("PATRONI_"));
-    variables
 }

@@ -3,12 +3,15 @@
 use super::colour::{Colour, Palette};
 use super::run::is_for_witness;
 use super::{fail, node_file, variables};
+use crate::host_agents;
 use clap::{Args, ValueEnum};
 use pgherd_agent::logging::collected;
 use pgherd_agent::wire;
 use pgherd_dcs::is_loopback;
 use pgherd_node_config::{NodeSettings, Source, yaml_text};
-use pgherd_postgres::{ParameterReport, validate_changed_parameters, validate_local_parameters};
+use pgherd_postgres::{
+    ParameterReport, missing_requirements, validate_changed_parameters, validate_local_parameters,
+};
 use pgherd_types::{Error, HostPort, Result, err};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -131,6 +134,7 @@ fn diagnostics(file: Option<&Path>, options: CheckOptions) -> (Vec<Error>, Optio
     };
     if let Some(settings) = &settings {
         warnings.extend(loopback_addresses(settings));
+        warnings.extend(requirement_warnings(file, settings));
     }
     let file_name = file.map(|file| file.display().to_string());
     let with_file_name = |text: Error| match &file_name {
@@ -208,8 +212,7 @@ pub fn validate(file: Option<&Path>, options: CheckOptions) -> Validation {
     }
 }
 
-/// Invalid parameters do not prevent the agent from starting: it omits or corrects them. Missing
-/// PostgreSQL binaries are for `doctor` to report.
+/// Invalid parameters do not prevent the agent from starting: it omits or corrects them.
 fn parameter_warnings(settings: &NodeSettings) -> Vec<Error> {
     let options = wire::postgres_options(settings);
     let messages = |report: ParameterReport| report.errors.into_iter().chain(report.warnings);
@@ -218,6 +221,14 @@ fn parameter_warnings(settings: &NodeSettings) -> Vec<Error> {
         .map(|message| message.reword(|message| format!("bootstrap.dcs.{message}")));
     let local = messages(validate_local_parameters(&options));
     initial.chain(local).collect()
+}
+
+/// Not part of [`validate`], because `doctor` runs this check with the configuration in the DCS.
+fn requirement_warnings(file: Option<&Path>, settings: &NodeSettings) -> Vec<Error> {
+    let search_path = host_agents::search_path_for(file.unwrap_or(Path::new("")));
+    let options = wire::postgres_options(settings);
+    let missing = missing_requirements(&options, None, Some(&search_path));
+    missing.into_iter().map(|it| it.error).collect()
 }
 
 fn print(file: Option<&Path>) -> Result<()> {

@@ -1,25 +1,19 @@
-//! Checks the PostgreSQL binaries and port, and the watchdog.
+//! Checks the programs and files that the configuration needs, PostgreSQL's port, and the watchdog.
 
-use super::{Diagnosis, Node};
+use super::{Diagnosis, Node, Report};
+use crate::host_agents;
+use pgherd_conditions::Finding;
+use pgherd_dynamic_config::DynamicConfig;
+use pgherd_postgres::missing_requirements;
 use pgherd_postgres::server::control_data::major_version;
-use pgherd_types::{FenceOrder, err};
+use pgherd_types::{Cluster, FenceOrder, Severity, err};
 use pgherd_watchdog::{Watchdog, Wish};
 use std::io::ErrorKind;
 use std::net::TcpListener;
-
-/// The binaries that the agent runs.
-const PROGRAMS: [&str; 6] = [
-    "postgres",
-    "initdb",
-    "pg_basebackup",
-    "pg_controldata",
-    "pg_rewind",
-    "pg_waldump",
-];
+use std::path::Path;
 
 pub fn check(node: &Node) -> Vec<Diagnosis> {
     [
-        programs(node),
         version(node),
         registration(node),
         port(node),
@@ -30,25 +24,26 @@ pub fn check(node: &Node) -> Vec<Diagnosis> {
     .collect()
 }
 
-fn programs(node: &Node) -> Option<Diagnosis> {
-    let missing: Vec<_> = PROGRAMS
-        .into_iter()
-        .filter(|name| {
-            !pgherd_postgres::is_executable(&node.options.program(name).to_string_lossy())
-        })
-        .collect();
-    let directory = node
-        .options
-        .current_bin_dir()
-        .map_or("PATH".to_owned(), |directory| {
-            directory.display().to_string()
-        });
-    let message = format!(
-        "PostgreSQL binaries are missing or not executable in {directory}: {}",
-        missing.join(", ")
-    );
-    let remedy = "install the PostgreSQL server package, and set postgresql.bin_dir to the directory of its binaries";
-    (!missing.is_empty()).then(|| Diagnosis::new(message, remedy))
+/// Reports what the configuration needs and this host lacks. It works for any user, and on a host
+/// where Patroni runs.
+pub fn check_requirements(
+    path: &Path,
+    node: &Node,
+    cluster: Option<&Cluster>,
+    report: &mut Report,
+) {
+    let stored = cluster.and_then(|it| DynamicConfig::first(&it.config.as_ref()?.text).ok());
+    let search_path = host_agents::search_path_for(path);
+    for Finding { kind, error, .. } in
+        missing_requirements(&node.options, stored.as_ref(), Some(&search_path))
+    {
+        let diagnosis = [Diagnosis::from_hinted(error, kind.remedy).same_as(kind.id)];
+        let is_harmless = kind.impairs_primary && !node.settings.tags.allows_promotion();
+        match kind.severity == Severity::Advice || is_harmless {
+            true => report.advise("host", diagnosis),
+            false => report.add("host", diagnosis),
+        }
+    }
 }
 
 /// An earlier release, or a manual upgrade, may have left the old registration.
@@ -102,7 +97,7 @@ fn port(node: &Node) -> Option<Diagnosis> {
 fn watchdog(node: &Node) -> Option<Diagnosis> {
     let options = &node.settings.watchdog;
     let mut watchdog = Watchdog::new(options.clone());
-    let settings = pgherd_dynamic_config::DynamicConfig::first(&node.settings.bootstrap.dcs)
+    let settings = DynamicConfig::first(&node.settings.bootstrap.dcs)
         .unwrap_or_default()
         .settings;
     watchdog.check(&Wish {

@@ -6,6 +6,7 @@ use pgherd_testkit::node::command;
 use pgherd_testkit::patroni_strings;
 use pgherd_testkit::ports::lasting_port;
 use pgherd_testkit::postgres::{TestDir, server_programs};
+use pgherd_testkit::program::write_script;
 use serde_json::{Value, json};
 use std::net::TcpListener;
 use std::os::unix::fs::symlink;
@@ -81,6 +82,13 @@ impl Fixture {
         let output = command
             .current_dir(directory)
             .args(arguments)
+            .env(
+                "PATH",
+                format!(
+                    "{}:/usr/local/bin:/usr/bin:/bin",
+                    server_programs().display()
+                ),
+            )
             .envs(variables.iter().copied())
             .output()
             .expect("run the binary");
@@ -458,4 +466,53 @@ fn all_commands_find_the_configuration_file_in_the_same_way() {
     }
     let twice = fixture.run_with("pgherd", &["doctor", "a.yml", "-c", "b.yml"], &[]);
     assert_eq!(twice.0, Some(2), "{twice:?}");
+}
+
+#[test]
+fn everything_that_the_host_lacks_is_a_warning() {
+    let fixture = Fixture::new();
+    let script = fixture.directory.path().join("clone");
+    write_script(&script, "true");
+    let settings = format!(
+        "{SETTINGS}  bin_name: {{pg_rewind: no-rewind}}
+  create_replica_methods: [own, basebackup]
+  own: {{command: '@DIR@/clone --password=wax-seal'}}
+  callbacks: {{on_start: 'sh -c true', on_stop: /no/callback}}
+  pre_promote: TOKEN=wax-seal true
+  recovery_conf: {{restore_command: 'cd /tmp && $TOOL %f | unknown'}}
+  pg_hba: ['include /no/rules', 'include_if_exists /no/optional', 'local all @/no/users peer']
+  parameters_primary: {{ssl: 'on', ssl_cert_file: /no/server.crt, ssl_key_file: cloned.key}}
+bootstrap:
+  initdb: [locale: xx_XX.UTF-8, lc-messages: C.UTF-8]
+  post_bootstrap: no-setup
+  dcs:
+    postgresql:
+      parameters:
+        archive_mode: 'on'
+        archive_command: test ! -f /a/%f && cat %p | no-archiver --key wax-seal
+        shared_preload_libraries: plpgsql, $libdir/pgoutput, no_library
+"
+    );
+    std::fs::write(script, "#!/usr/bin/env no-python\n").expect("write the script");
+    let (code, _, err) = fixture.run("pgherd", &["check", "pg.yml"], &settings);
+    let expected = [
+        "no-rewind",
+        "/no/callback",
+        "TOKEN=,",
+        "interpreter no-python",
+        "no-setup",
+        "xx_XX.UTF-8",
+        "/no/rules",
+        "/no/users",
+        "no-archiver",
+        "/no/server.crt",
+        "no_library",
+    ];
+    assert_eq!(
+        (code, err.lines().count()),
+        (Some(0), expected.len()),
+        "{err}"
+    );
+    assert!(expected.iter().all(|it| err.contains(it)), "{err}");
+    assert!(!err.contains("wax-seal"), "{err}");
 }

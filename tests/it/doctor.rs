@@ -108,6 +108,13 @@ fn a_healthy_node_passes_and_each_injected_error_is_reported() {
         ),
         (elsewhere(&old_data), ("12", "pg_upgrade")),
         (
+            settings.replace(
+                "\npostgresql:\n",
+                "\npostgresql:\n  before_stop: /no/script\n",
+            ),
+            ("/no/script", "install"),
+        ),
+        (
             with(&settings, "bin_dir: ", &old_data.display().to_string()),
             ("pg_basebackup", "postgresql.bin_dir"),
         ),

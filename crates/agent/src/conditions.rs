@@ -30,21 +30,6 @@ pgherd_conditions::conditions! {
         severity: Warning,
         remedy: "renew the file, and run pgherd reload, without which the agent may keep using the old one",
     }
-    /// The script for `on_role_change` is missing or not executable.
-    ROLE_CHANGE_SCRIPT_UNUSABLE {
-        id: "role_change_script_unusable",
-        severity: Warning,
-        remedy: "install the script, and make it executable for the agent's user",
-        delay_s: 15,
-        impairs_primary: true,
-    }
-    /// The script for another callback or for `before_stop` is missing or not executable.
-    SCRIPT_UNUSABLE {
-        id: "script_unusable",
-        severity: Warning,
-        remedy: "install the script, and make it executable for the agent's user",
-        delay_s: 15,
-    }
     /// A rotation has not been completed or confirmed, so some of the old secrets are still valid.
     ROTATION_UNFINISHED {
         id: "rotation_unfinished",

@@ -198,6 +198,36 @@ conditions! {
         remedy: "make the script executable for the agent's user, or correct postgresql.pre_promote",
         impairs_primary: true,
     }
+    /// The script for `on_role_change` is missing or not executable.
+    ROLE_CHANGE_SCRIPT_UNUSABLE {
+        id: "role_change_script_unusable",
+        severity: Warning,
+        remedy: "install the script, and make it executable for the agent's user",
+        delay_s: 15,
+        impairs_primary: true,
+    }
+    /// The script for another callback, `before_stop` or `after_upgrade` is missing or not executable.
+    SCRIPT_UNUSABLE {
+        id: "script_unusable",
+        severity: Warning,
+        remedy: "install the script, and make it executable for the agent's user",
+        delay_s: 15,
+    }
+    /// The configuration needs a program, file, library or locale that this host lacks, so a later
+    /// start, clone, recovery or WAL archiving can fail.
+    REQUIREMENT_MISSING {
+        id: "requirement_missing",
+        severity: Warning,
+        remedy: "install it so that the agent's user can use it, or correct the setting",
+        delay_s: 15,
+    }
+    /// The same for the `bootstrap` section, on a member that already has a data directory.
+    BOOTSTRAP_REQUIREMENT_MISSING {
+        id: "bootstrap_requirement_missing",
+        severity: Advice,
+        remedy: "install it, or correct the bootstrap section, before this member initializes a cluster",
+        delay_s: 15,
+    }
     /// A database's oldest transaction or multixact ID is over a billion IDs old, although vacuum
     /// should have frozen it.
     WRAPAROUND_APPROACHING {

@@ -47,6 +47,7 @@ pub use data_dir::wal::segment_check::run_if_requested as check_restored_segment
 pub use data_dir::wal::wal_end::{WAL_SEARCH_TIMEOUT, wal_end, wal_end_on_disk};
 pub use observe::host_check::{HostCheck, HostResult, check_host, find_unlogged_tables};
 pub use observe::inspection::inspect;
+pub use observe::requirements::{REQUIREMENT_KINDS, missing_requirements};
 pub use observe::server_check::{ServerCheck, check_server};
 pub use observe::standby_clusters::watch_standby_clusters;
 pub use observe::{Observation, Observer, find_wal_end, needs_wal_end};
@@ -83,7 +84,7 @@ pub use server::closed::{
     close_directory, hold_back_successor, open_directory, open_directory_at_exit,
 };
 pub use server::programs::parse_major_version;
-pub use server::scripts::{ScriptEnd, is_executable, run_script};
+pub use server::scripts::{ScriptEnd, run_script};
 pub use server::state_dir::{StateDir, agent_runs, locate as state_dir_for};
 pub use server::{BootstrapCheck, Postgres};
 pub use settings::backup::{BackupSource, Location, REPLICA_METHOD, RepositoryOptions};

@@ -8,7 +8,8 @@
 //! - A standby's position: `standby_wal_end`, `wal_timeline`, `replayed_timeline`.
 //! - Other servers: `rewind_source`, `source_watch`, `source_hosts`, `standby_clusters`,
 //!   `inspection`.
-//! - Latent problems: `server_check`, `host_check`, `local_commits`, `start_limits`.
+//! - Latent problems: `server_check`, `host_check`, `requirements`, `local_commits`,
+//!   `start_limits`.
 
 pub(crate) mod activity;
 pub(crate) mod catalog_lock;
@@ -24,6 +25,7 @@ pub(crate) mod recovery_parameters;
 pub(crate) mod replay_stall;
 pub(crate) mod replayed_timeline;
 pub(crate) mod replies;
+pub(crate) mod requirements;
 pub(crate) mod rewind_source;
 pub(crate) mod server_check;
 pub(crate) mod source_hosts;

@@ -160,13 +160,17 @@ fn problems_that_a_switchover_would_expose_are_reported_before_it() {
     standby.signal_agent(Signal::HUP);
     configure(
         &cluster,
-        json!({"slots": {"cdc": logical("postgres", "absent")}}),
+        json!({
+            "slots": {"cdc": logical("postgres", "absent")},
+            "postgresql": {"create_replica_methods": ["no-cloner", "basebackup"]},
+        }),
     );
 
     await_text(primary, "postgres_password_invalid", &["replicator"]);
     let expected = [
         ("postgres_password_invalid", "rewinder"),
         ("pre_promote_unusable", "fence"),
+        ("requirement_missing", "no-cloner"),
         ("replication_not_allowed", "pg_hba.conf"),
         ("output_plugin_unavailable", "not installed"),
     ];
@@ -178,7 +182,8 @@ fn problems_that_a_switchover_would_expose_are_reported_before_it() {
     assert_eq!(passwords.len(), 2, "{passwords:?}");
     assert_eq!(server_errors(), errors_before);
 
-    configure(&cluster, json!({"slots": null}));
+    let methods = json!({"create_replica_methods": null});
+    configure(&cluster, json!({"slots": null, "postgresql": methods}));
     for (node, text) in valid {
         fs::write(node.config(), text).expect("restore the configuration");
         node.add_settings("  pre_promote: sh -c true");

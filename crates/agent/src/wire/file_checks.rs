@@ -1,8 +1,8 @@
-//! Checks the scripts and the state directory, which a standby may not use until a failover.
+//! Checks what the configuration requires of this host, and the state directory. A standby may not
+//! use either until a failover.
 
-use crate::conditions::{ROLE_CHANGE_SCRIPT_UNUSABLE, SCRIPT_UNUSABLE};
 use pgherd_actors::conditions::host::{CALLBACK_FAILED, STATE_FILE_UNWRITABLE};
-use pgherd_postgres::{Postgres, is_executable};
+use pgherd_postgres::{Postgres, REQUIREMENT_KINDS, missing_requirements};
 use pgherd_state_file::names;
 use pgherd_types::CallbackAction;
 use rustix::fs::{Access, access, statvfs};
@@ -18,7 +18,7 @@ pub fn watch(server: &Arc<Postgres>) {
     let server = Arc::downgrade(server);
     let check = move || {
         while let Some(server) = server.upgrade() {
-            check_scripts(&server);
+            check_requirements(&server);
             check_state_dir(server.state_dir().path());
             drop(server);
             std::thread::sleep(FILE_CHECK_INTERVAL);
@@ -26,29 +26,21 @@ pub fn watch(server: &Arc<Postgres>) {
     };
     let thread = std::thread::Builder::new().name("file-checks".to_owned());
     if let Err(e) = thread.stack_size(256 << 10).spawn(check) {
-        log::warn!("could not start the thread that checks scripts and state files: {e}");
+        log::warn!("could not start the thread that checks programs and files: {e}");
     }
 }
 
-/// The checks of the server cover `pre_promote`.
-fn check_scripts(server: &Postgres) {
-    let scripts = server.scripts();
-    let mut commands = vec![(&SCRIPT_UNUSABLE, "before_stop", scripts.before_stop.first())];
+fn check_requirements(server: &Postgres) {
+    let missing = missing_requirements(&server.current(), Some(&server.dynamic()), None);
+    for kind in REQUIREMENT_KINDS {
+        let found = missing.iter().filter(|it| it.kind == kind);
+        kind.set_all(found.map(|it| (&it.subject, &it.error)));
+    }
+    let callbacks = server.scripts().callbacks;
     for action in CallbackAction::ALL {
-        let kind = match action {
-            CallbackAction::OnRoleChange => &ROLE_CHANGE_SCRIPT_UNUSABLE,
-            _ => &SCRIPT_UNUSABLE,
-        };
-        let program = scripts.callbacks.get(&action).and_then(|it| it.first());
-        if program.is_none() {
+        if callbacks.get(&action).is_none_or(Vec::is_empty) {
             CALLBACK_FAILED.clear_for(action.as_str());
         }
-        commands.push((kind, action.as_str(), program));
-    }
-    for (kind, key, program) in commands {
-        // The command is not quoted, because it may begin with `PASSWORD=...`.
-        let text = |_| format!("the {key} script is missing or not executable");
-        kind.set_for(key, program.filter(|it| !is_executable(it)).map(text));
     }
 }
 

@@ -41,8 +41,13 @@ pub(crate) fn all_parameters(server: &Postgres) -> BTreeMap<String, String> {
 
 /// The parameters in `postgresql.auto.conf`.
 pub(crate) fn altered_parameters(data_dir: &Path) -> BTreeMap<String, String> {
+    parameters_in(&data_dir.join(auto_conf::FILE))
+}
+
+/// The parameters in a file and in those that it includes.
+pub(crate) fn parameters_in(file: &Path) -> BTreeMap<String, String> {
     let mut parameters = BTreeMap::new();
-    read(&data_dir.join(auto_conf::FILE), 0, &mut parameters);
+    read(file, 0, &mut parameters);
     parameters
 }
 

@@ -13,14 +13,12 @@ mod wraparound;
 
 use crate::conditions::{
     ARCHIVE_COMMAND_FAILING, CERTIFICATE_EXPIRING, CHECKPOINT_FAILING, FILE_INVALID,
-    OUTPUT_PLUGIN_UNAVAILABLE, PASSWORD_EXPIRING, PASSWORD_INVALID, PRE_PROMOTE_UNUSABLE,
-    REPLICATION_NOT_ALLOWED, SETTING_OVERRIDDEN, STANDBY_FEEDBACK_FORCED, WRAPAROUND_APPROACHING,
-    WRAPAROUND_IMMINENT,
+    OUTPUT_PLUGIN_UNAVAILABLE, PASSWORD_EXPIRING, PASSWORD_INVALID, REPLICATION_NOT_ALLOWED,
+    SETTING_OVERRIDDEN, STANDBY_FEEDBACK_FORCED, WRAPAROUND_APPROACHING, WRAPAROUND_IMMINENT,
 };
 use crate::config_files::{cache_file, overrides};
 use crate::server::Postgres;
 use crate::server::control_data::has_signal_file;
-use crate::server::scripts::is_executable;
 use crate::server::server_log::LogPosition;
 use crate::server::session::{self, Session};
 use crate::settings::options::PostgresOptions;
@@ -46,7 +44,7 @@ const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(4);
 /// Keeps the check out of the way of a start, a promotion or a series of reloads.
 const SETTLING_TIME: Duration = Duration::from_secs(2);
 
-static KINDS: [&Kind; 13] = [
+static KINDS: [&Kind; 12] = [
     &ARCHIVE_COMMAND_FAILING,
     &CERTIFICATE_EXPIRING,
     &CHECKPOINT_FAILING,
@@ -54,7 +52,6 @@ static KINDS: [&Kind; 13] = [
     &OUTPUT_PLUGIN_UNAVAILABLE,
     &PASSWORD_EXPIRING,
     &PASSWORD_INVALID,
-    &PRE_PROMOTE_UNUSABLE,
     &REPLICATION_NOT_ALLOWED,
     &SETTING_OVERRIDDEN,
     &STANDBY_FEEDBACK_FORCED,
@@ -253,8 +250,7 @@ fn evaluate(
     facts: Option<&ServerFacts>,
     preloaded_libraries: &str,
 ) -> Vec<Finding> {
-    let mut problems = Vec::from_iter(pre_promote(server));
-    problems.extend(standby_feedback::check(server, replication));
+    let mut problems = Vec::from_iter(standby_feedback::check(server, replication));
     problems.extend(overrides::check(
         &server.options,
         &server.config,
@@ -291,15 +287,4 @@ fn evaluate(
         }
     }
     problems
-}
-
-fn pre_promote(server: &Inputs) -> Option<Finding> {
-    let command = &server.config.scripts.pre_promote;
-    let program = command.first().filter(|it| !is_executable(it))?;
-    // No shell runs the command, so a leading assignment, which may hold a secret, is the program.
-    let program = program.split_inclusive('=').next()?;
-    let text = err!(
-        "the pre_promote script {program} is missing or not executable, so a promotion would fail"
-    );
-    Some(Finding::new(&PRE_PROMOTE_UNUSABLE, "", text))
 }

@@ -9,13 +9,11 @@ use crate::server::time_limit::TimeLimit;
 use crate::settings::options::PostgresOptions;
 use pgherd_process::{PidFd, descendants};
 use pgherd_types::{Error, err};
-use rustix::fs::{Access, access};
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::os::fd::AsFd;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -95,17 +93,6 @@ pub fn run_script(
         },
         Err(e) => not_started("could not wait for", &e),
     }
-}
-
-/// Whether [`run_script`] would find this program and may execute it.
-pub fn is_executable(program: &str) -> bool {
-    let can_execute = |path: PathBuf| path.is_file() && access(&path, Access::EXEC_OK).is_ok();
-    if program.contains('/') {
-        return can_execute(program.into());
-    }
-    // The default is that of `execvp`.
-    let search_path = std::env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
-    std::env::split_paths(&search_path).any(|dir| can_execute(dir.join(program)))
 }
 
 /// Uses a separate thread, because the calling one may start PostgreSQL later.
