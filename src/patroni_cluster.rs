@@ -10,7 +10,9 @@ use pgherd_assessment::patroni::{self, Inspection, Observations};
 use pgherd_conditions::Finding;
 use pgherd_dynamic_config::DynamicConfig;
 use pgherd_node_config::NodeSettings;
-use pgherd_types::{Cluster, Error, Member, MemberName, Result, Severity, StoreDescription, err};
+use pgherd_types::{
+    Cluster, Condition, Error, Member, MemberName, Result, Severity, StoreDescription, err,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,25 +120,30 @@ impl Reader<'_> {
                 hint = "run the command as postgres on that member"
             )
         })?;
-        let condition = |Finding { kind, error, .. }: &Finding| {
-            let mut condition = kind.condition(error, None);
-            if kind.impairs_primary && !member.doc.tags.allows_promotion() {
-                condition.severity = Severity::Advice;
-            }
-            condition
-        };
         let inspection = Inspection {
             server,
             host: host.report,
-            conditions: host.findings.iter().map(condition).collect(),
+            conditions: conditions(&host.findings, member),
         };
         let failure = (!host.failures.is_empty()).then(|| Error::join(&host.failures));
         Ok((inspection, failure))
     }
 }
 
+/// What would impair a primary is only advice for a member that is never promoted.
+pub fn conditions(findings: &[Finding], member: &Member) -> Vec<Condition> {
+    let condition = |Finding { kind, error, .. }: &Finding| {
+        let mut condition = kind.condition(error, None);
+        if kind.impairs_primary && !member.doc.tags.allows_promotion() {
+            condition.severity = Severity::Advice;
+        }
+        condition
+    };
+    findings.iter().map(condition).collect()
+}
+
 /// The file may be a copy from another host, where the local address leads to another server.
-fn is_local(node: &NodeSettings, member: &Member) -> bool {
+pub fn is_local(node: &NodeSettings, member: &Member) -> bool {
     let is_hidden = |error: std::io::Error| error.kind() == std::io::ErrorKind::PermissionDenied;
     let pid_file = node.postgresql.data_dir.join("postmaster.pid");
     member.name == node.name && pid_file.try_exists().unwrap_or_else(is_hidden)

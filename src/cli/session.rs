@@ -217,6 +217,10 @@ impl<'a> Session<'a> {
         }
     }
 
+    pub fn file(&self) -> Option<&Path> {
+        self.file.as_deref().ok()
+    }
+
     /// The agent's configuration, if the configuration file is that of a member of this cluster.
     pub fn local_member(&self, scope: &str) -> Option<NodeSettings> {
         let source = Source {

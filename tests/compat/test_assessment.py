@@ -110,6 +110,10 @@ def test_differing_hosts_and_endangered_slots_are_reported(cluster):
     assert problems(cluster) == {("primary_host_unfit", "n1"), ("host_unfit", "n2")}
     primary.query("DROP FUNCTION next_id")
 
+    cluster.edit_config("patronictl", "-s", "postgresql.before_stop=/no/such/script")
+    assert problems(cluster) == {("script_unusable", "n1")}
+    cluster.edit_config("patronictl", "-s", "postgresql.before_stop=null")
+
     primary.query("SELECT pg_create_physical_replication_slot('archiver')")
     replica.query("ALTER SYSTEM SET timezone = 'Asia/Tokyo'")
     replica.query("SELECT pg_reload_conf()")

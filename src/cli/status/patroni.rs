@@ -1,12 +1,17 @@
 //! The summary of a cluster in which no agent of pgherd can provide one.
 
 use crate::cli::session::Session;
-use crate::patroni_cluster::{Reader, Reading};
+use crate::host_agents;
+use crate::patroni_cluster::{Reader, Reading, conditions, is_local};
 use pgherd_api::probe::Probe;
 use pgherd_api::summary::{Advice, Summary};
 use pgherd_assessment::patroni;
+use pgherd_dynamic_config::DynamicConfig;
+use pgherd_node_config::NodeSettings;
+use pgherd_postgres::missing_requirements;
 use pgherd_types::{Cluster, Error, MemberName, Result, bail, err};
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 /// Leaves the command within the 10 s of a monitoring plugin. `doctor` visits all databases.
@@ -21,10 +26,14 @@ pub async fn summary(session: &Session<'_>, scope: &str, cluster: &Cluster) -> R
         node: node.as_ref(),
         budget: DATABASES_BUDGET,
     };
+    let mut cluster = cluster.clone();
+    if let Some((node, file)) = node.as_ref().zip(session.file()) {
+        add_missing_requirements(node, file, &mut cluster);
+    }
     let Reading {
         observations,
         unchecked,
-    } = reader.read(cluster).await;
+    } = reader.read(&cluster).await;
     // The cause is then more likely on this host than in the cluster.
     let failures = observations.survey.iter().map(|(name, probe)| match probe {
         Probe::Unreachable(cause) | Probe::Invalid(cause) => Some(err!("{name}", source = cause)),
@@ -35,8 +44,21 @@ pub async fn summary(session: &Session<'_>, scope: &str, cluster: &Cluster) -> R
     }
     let mut summary = observations.summary();
     summary.advice.extend(unchecked_members(unchecked));
-    summary.advice.push(migration(cluster));
+    summary.advice.push(migration(&cluster));
     Ok(summary)
+}
+
+/// Only the files of this host can be checked.
+fn add_missing_requirements(node: &NodeSettings, file: &Path, cluster: &mut Cluster) {
+    let config = cluster.config.as_ref();
+    let stored = config.and_then(|it| DynamicConfig::first(&it.text).ok());
+    let own = cluster.members.get_mut(&node.name);
+    if let Some(member) = own.filter(|it| it.doc.pgherd.is_none() && is_local(node, it)) {
+        let options = pgherd_agent::wire::postgres_options(node);
+        let search_path = host_agents::search_path_for(file);
+        let missing = missing_requirements(&options, stored.as_ref(), Some(&search_path));
+        member.doc.conditions = conditions(&missing, member);
+    }
 }
 
 /// Members with the same cause share an entry.

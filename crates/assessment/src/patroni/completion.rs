@@ -64,7 +64,7 @@ fn completed_key(read: &Observations, member: &Member, response: Option<&Status>
     doc.delays_replay = inspection.server.delays_replay;
     doc.commits_wait = inspection.server.sync.local_commits.is_empty();
     doc.host = Some(inspection.host.clone());
-    doc.conditions = inspection.conditions.clone();
+    doc.conditions.extend_from_slice(&inspection.conditions);
     doc.conditions
         .extend(slots::risks(read, member, &inspection.server));
     doc
