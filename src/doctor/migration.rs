@@ -40,13 +40,13 @@ pub fn check(node: &Node, read: &Observations, summary: &Summary, report: &mut R
     let options = &node.options;
     let state_dir = state_dir_for(&options.data_dir, options.state_dir.as_deref());
     let state_dir = format!("the agent keeps its state in {}", state_dir.display());
-    let changes = failover_times(&forecast)
+    let changes = changes(&read.settings, &cached_config(options), is_fast)
         .into_iter()
-        .chain(changes(&read.settings, &cached_config(options), is_fast))
         .chain(pending_restarts(read))
-        .chain([state_dir]);
-    for change in changes {
-        report.note(CHECK, printable(format!("with pgherd, {change}")));
+        .chain([state_dir])
+        .map(|change| format!("with pgherd, {change}"));
+    for text in failover_times(&forecast).chain(changes) {
+        report.note(CHECK, printable(text));
     }
 }
 
@@ -91,27 +91,16 @@ fn check_dynamic_config(read: &Observations, report: &mut Report) {
     }
 }
 
-fn failover_times(forecast: &Forecast) -> Vec<String> {
+fn failover_times(forecast: &Forecast) -> impl Iterator<Item = String> {
     let migrated = forecast.migrated.iter();
-    let migrated = migrated.map(|it| format!("a failover takes {}", it.text.cause()));
-    let synchronous = forecast.synchronous.iter().map(|it| {
-        let time = &it.text;
-        format!("and with synchronous_mode, it loses no commits and takes {time}")
-    });
-    let mut times = Vec::from_iter(migrated);
-    match (&forecast.synchronous, &forecast.migrated) {
-        (
-            None,
-            Some(FailoverTime {
-                remedy: Some(remedy),
-                ..
-            }),
-        ) => {
-            times.push(format!("a failover in seconds needs this: {remedy}"));
-        }
-        _ => times.extend(synchronous),
-    }
-    times
+    let migrated = migrated.map(|it| format!("with pgherd, a failover takes {}", it.text));
+    let synchronous = forecast.synchronous.iter();
+    migrated.chain(synchronous.map(|it| {
+        format!(
+            "with pgherd and synchronous_mode, a failover takes {}",
+            it.text
+        )
+    }))
 }
 
 /// The differences in behavior that apply to this configuration.

@@ -85,7 +85,7 @@ fn migration(cluster: &Cluster) -> Advice {
     Advice {
         id: "runs_patroni".to_owned(),
         text: err!(
-            "Patroni runs {}",
+            "the agent of {} is Patroni",
             members.join(", "),
             hint = "pgherd doctor shows what a migration to pgherd would change"
         ),
