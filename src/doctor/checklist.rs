@@ -15,6 +15,8 @@ struct ServerItem {
     query: &'static str,
     message: &'static str,
     remedy: &'static str,
+    /// For a member that runs Patroni, which lacks pgherd's features.
+    patroni_remedy: &'static str,
 }
 
 const BACKUPS: ServerItem = ServerItem {
@@ -24,6 +26,7 @@ const BACKUPS: ServerItem = ServerItem {
             AND COALESCE(current_setting('archive_library', true), '') = ''",
     message: "no backups are configured, and WAL is not archived",
     remedy: "add a backup section on all members, and test a restore with `pgherd backup verify`",
+    patroni_remedy: "set up a backup tool with archive_mode and archive_command",
 };
 
 /// `initdb` writes `shared_buffers`, so its source does not show whether it was chosen.
@@ -35,6 +38,8 @@ const MEMORY: ServerItem = ServerItem {
     message: "PostgreSQL has default memory settings, with at most 128 MB of shared_buffers",
     remedy: "set shared_buffers to 25% and effective_cache_size to 75% of the memory with \
         `pgherd edit-config`, then run `pgherd restart CLUSTER --rolling`",
+    patroni_remedy: "set shared_buffers to 25% and effective_cache_size to 75% of the memory with \
+        `patronictl edit-config`, then restart the members",
 };
 
 const OPEN_HBA: ServerItem = ServerItem {
@@ -43,6 +48,7 @@ const OPEN_HBA: ServerItem = ServerItem {
         WHERE auth_method <> 'reject' AND (address = 'all' OR netmask IN ('0.0.0.0', '::'))",
     message: "pg_hba.conf admits connections from any address",
     remedy: "restrict postgresql.pg_hba to your networks, with `pgherd edit-config` unless the members' files set it",
+    patroni_remedy: "restrict pg_hba to your networks",
 };
 
 const SLOT_BUDGET: ServerItem = ServerItem {
@@ -51,6 +57,7 @@ const SLOT_BUDGET: ServerItem = ServerItem {
         WHERE name = 'max_slot_wal_keep_size' AND source = 'default'",
     message: "the replication slot of a stopped consumer can fill the primary's WAL volume",
     remedy: "run `pgherd edit-config -s invalidate_lagging_slots=true`, which invalidates the slot before that",
+    patroni_remedy: "set max_slot_wal_keep_size with `patronictl edit-config`",
 };
 
 pub fn check_host(node: &Node, report: &mut Report) {
@@ -73,9 +80,13 @@ pub async fn check_server(
         .unwrap_or(false)
         .then_some(SLOT_BUDGET);
     for item in backups.into_iter().chain([MEMORY, OPEN_HBA]).chain(budget) {
+        let remedy = match node.runs_patroni {
+            true => item.patroni_remedy,
+            false => item.remedy,
+        };
         match wal::rows(connection, item.query).await {
             Ok(rows) if rows.is_empty() => {}
-            Ok(_) => report.advise(item.check, [Diagnosis::new(item.message, item.remedy)]),
+            Ok(_) => report.advise(item.check, [Diagnosis::new(item.message, remedy)]),
             Err(cause) => report.skip(item.check, cause),
         }
     }
@@ -92,7 +103,7 @@ fn plain_http(api: &RestApi) -> Option<Diagnosis> {
     (api.tls.is_none() && !is_loopback(&api.listen.host)).then(|| {
         Diagnosis::new(
             "the REST API uses plain HTTP, so its password and the configuration cross the network in clear text",
-            "set restapi.managed_tls, or restapi.certfile, on all members; see Security in the manual",
+            "set restapi.certfile or, with pgherd, restapi.managed_tls on all members; see Security in the manual",
         )
     })
 }

@@ -95,6 +95,6 @@ fn slot(member: &str, row: &Row) -> Option<Diagnosis> {
     };
     Some(Diagnosis::new(
         format!("inactive replication slot {name} on member {member} retains {size} of WAL"),
-        "start its consumer, or drop the slot with pg_drop_replication_slot() and remove it from `slots` in the dynamic configuration; invalidate_lagging_slots keeps it from filling the volume",
+        "start its consumer, or drop the slot with pg_drop_replication_slot() and remove it from `slots` in the dynamic configuration; max_slot_wal_keep_size or pgherd's invalidate_lagging_slots keeps it from filling the volume",
     ))
 }
