@@ -133,6 +133,21 @@ def assert_registered(server: Server) -> None:
     assert (cluster["pgdata"], cluster["start"], cluster["running"]) == (f"/var/lib/postgresql/{VERSION}/main", "manual", 1)
 
 
+def assess(server: Server) -> None:
+    """The package pgherd has an unused sample configuration, which the commands must ignore."""
+    before = processes(server, INSTANCE)
+    server.check("apt-get install -y --no-install-recommends ./pgherd_*.deb")
+    summary = json.loads(server.check(f"{PGHERD} status --format json"))
+    assert [summary[question]["answer"] for question in ("health", "failover", "data_loss")] == ["yes", "yes", "no"]
+    assert [advice["id"] for advice in summary["advice"]] == ["runs_patroni"]
+    report = json.loads(server.run(f"{PGHERD} doctor --format json").output)
+    assert (report["file"], report["skipped"]) == (CONFIG, [])
+    # Debian's template has a public password, and does not protect the REST API.
+    assert {problem["check"] for problem in report["problems"]} <= {"security"}, report["problems"]
+    assert report["failover_seconds"]["pgherd"] < 5 < report["failover_seconds"]["patroni"]
+    assert processes(server, INSTANCE) == before
+
+
 def test_migration_reboot_clone_and_rollback_under_writes(reader: Reader, new_server: NewServer) -> None:
     dsn = start_debian_cluster(reader)
     pg1, pg2, pg3 = servers = list(reader.servers.values())
@@ -145,6 +160,7 @@ def test_migration_reboot_clone_and_rollback_under_writes(reader: Reader, new_se
             wait_until(f"a commit after {name}", lambda: writer.acks_since(since))
             return primary
 
+        assess(pg2)
         # The primary is swapped without a switchover, which the guide advises against.
         for server in (pg3, pg2, pg1):
             server.check(SWAP)
@@ -194,16 +210,6 @@ def install_patroni(server: Server) -> None:
     server.check(f"apt-get install -y patroni python3-etcd; {DEFAULT_ROUTE}")
     set_dcs(server, "127.0.0.1:2379")
     server.check(CREATE_CONFIG)
-
-
-def test_assessment_beside_patroni(reader: Reader) -> None:
-    start_debian_cluster(reader)
-    server = reader.servers["pg2"]
-    server.check("apt-get install -y --no-install-recommends ./pgherd_*.deb")
-    status, doctor = (server.run(f"{PGHERD} {command}") for command in ("status", "doctor"))
-    assert status.status in (0, 1) and "CRITICAL" not in status.output.splitlines()[0], status.output
-    assert doctor.status in (0, 1), doctor.output
-    assert agent(server, INSTANCE) == "python3"
 
 
 def test_bootstrap_upgrade_and_removal(server: Server, checkout: Path) -> None:
