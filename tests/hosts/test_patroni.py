@@ -267,6 +267,7 @@ def test_a_unit_that_a_deployment_tool_has_written(server: Server) -> None:
     wait_for_role(server, "primary")
 
 
+@pytest.mark.smoke
 def test_the_swap_keeps_the_state_of_debians_unit(server: Server) -> None:
     install_patroni(server)
     server.check(f"mv {CONFIG} /etc/patroni/config.yml; systemctl disable patroni; systemctl start patroni")
