@@ -307,6 +307,8 @@ fn the_sample_configuration_is_valid() {
     let (_, sample, _) = fixture.run_with("patroni", &["--generate-sample-config"], &[]);
     let elsewhere = fixture.directory.path().display().to_string();
     let sample = sample.replace("/var/lib/postgresql", &elsewhere);
+    let binaries = server_programs().display().to_string();
+    let sample = sample.replace("/usr/lib/postgresql/15/bin", &binaries);
     let (code, _, err) = fixture.run(
         "pgherd",
         &["check", "--ignore-listen-port", "pg.yml"],
