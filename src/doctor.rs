@@ -175,7 +175,7 @@ pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report)
         runs_patroni: agent::is_patroni(settings, &api).await,
         postgres_running: find_postmaster(&options.data_dir).is_some(),
         is_agent_user: wrong_user.is_none(),
-        service: crate::host_agents::service_for(path),
+        service: units::service(path, settings),
         options,
     };
     (report.scope, report.name) = (

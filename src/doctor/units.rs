@@ -2,6 +2,7 @@
 
 use super::{Diagnosis, Report};
 use crate::host_agents::{self, HostAgent, Unit, is_same_path};
+use pgherd_api_client::printable;
 use pgherd_node_config::NodeSettings;
 use std::path::Path;
 
@@ -24,11 +25,27 @@ const REQUIRED: [(&str, &[&str], &str); 3] = [
     ),
 ];
 
-pub fn check(path: &Path, settings: &NodeSettings, report: &mut Report) {
+/// The one to keep comes first: the oldest running agent, or else that of the examined file.
+fn agents_of_member(path: &Path, settings: &NodeSettings) -> Vec<HostAgent> {
     let mut agents = host_agents::list();
     agents.retain(|it| is_same_path(&it.file, path) || manages_same_member(it, settings));
-    // The agent to keep comes first: the oldest running one, or else that of the examined file.
     agents.sort_by_key(|it| (it.pid.is_none(), it.pid.is_none() && it.file != path));
+    agents
+}
+
+/// The name of the member's service, which may use another file than the examined one.
+pub fn service(path: &Path, settings: &NodeSettings) -> String {
+    let agents = agents_of_member(path, settings);
+    host_agents::service_for(agents.first().map_or(path, |it| &it.file))
+}
+
+pub fn check(path: &Path, settings: &NodeSettings, report: &mut Report) {
+    let agents = agents_of_member(path, settings);
+    if let Some(agent) = agents.first().filter(|it| !is_same_path(&it.file, path)) {
+        let file = printable(agent.file.display());
+        let message = format!("this member's agent, {agent}, uses {file}, not the examined file");
+        report.note("configuration", message);
+    }
     for (index, agent) in agents.iter().enumerate() {
         // A unit does not compete with a manually started agent before the next boot ends that one.
         let competes = |kept: &&HostAgent| agent.pid.is_some() || kept.unit.is_some();

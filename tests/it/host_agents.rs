@@ -158,8 +158,8 @@ doctor /etc/patroni/15-main.yml
 mkdir $units/patroni@.service.d
 printf '[Service]\nRestart=always\nTimeoutStopSec=infinity\nKillMode=process\n' >$units/patroni@.service.d/a.conf
 doctor /etc/patroni/15-main.yml
-pgherd doctor /etc/patroni/15-main.yml | grep 'systemctl status'
 sed 's/^name: a/name: b/' /etc/patroni/15-main.yml >/etc/pgherd/pgherd.yml
+pgherd doctor | grep 'systemctl status\|not the examined'
 enable pgherd '/srv/bin/pgherd run /etc/pgherd/pgherd.yml'
 doctor
 "#;
@@ -171,6 +171,7 @@ doctor
             "Restart=always and TimeoutStopSec=infinity and KillMode=process",
             "none",
             "systemctl status patroni@15-main",
+            "uses /etc/patroni/15-main.yml",
             "pgherd.service (enabled), and patroni@15-main.service (enabled)",
             "systemctl disable --now patroni@15-main.service",
         ],
