@@ -221,7 +221,8 @@ conditions! {
         remedy: "install it so that the agent's user can use it, or correct the setting",
         delay_s: 15,
     }
-    /// The same for the `bootstrap` section, on a member that already has a data directory.
+    /// The `bootstrap` section needs a program or locale that this host lacks. The member already has
+    /// a data directory.
     BOOTSTRAP_REQUIREMENT_MISSING {
         id: "bootstrap_requirement_missing",
         severity: Advice,
