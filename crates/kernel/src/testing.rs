@@ -84,7 +84,7 @@ pub fn server(in_recovery: bool) -> RunningServer {
         cache_warmth: None,
         wal_removed: false,
         retention: Default::default(),
-        latest_end: None,
+        latest_end: in_recovery.then_some(Lsn(1000)),
         restore_command: false,
         upstream: in_recovery.then(|| ("b".into(), 5432)),
         forked_at: None,

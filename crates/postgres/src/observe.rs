@@ -5,7 +5,8 @@
 //! - A server that cannot be queried: `without_login`, `catalog_lock`, `warm_standby`.
 //! - A server that hangs or crashes: `activity`, `stuck_writes`, `crashes`.
 //! - A standby's replication: `receiver`, `stream_failure`, `replay_stall`, `recovery_parameters`.
-//! - A standby's position: `standby_wal_end`, `wal_timeline`, `replayed_timeline`.
+//! - A standby's position: `standby_wal_end`, `wal_timeline`, `replayed_timeline`,
+//!   `replay_past_fork`.
 //! - Other servers: `rewind_source`, `source_watch`, `source_hosts`, `standby_clusters`,
 //!   `inspection`.
 //! - Latent problems: `server_check`, `host_check`, `requirements`, `local_commits`,
@@ -22,6 +23,7 @@ pub(crate) mod lost_standbys;
 pub(crate) mod monitoring_row;
 pub(crate) mod receiver;
 pub(crate) mod recovery_parameters;
+pub(crate) mod replay_past_fork;
 pub(crate) mod replay_stall;
 pub(crate) mod replayed_timeline;
 pub(crate) mod replies;
@@ -53,6 +55,7 @@ use crate::observe::connections::Exhaustion;
 use crate::observe::crashes::Crashes;
 use crate::observe::monitoring_row::{objects, pid, running, writes};
 use crate::observe::receiver::KnownReceiver;
+use crate::observe::replay_past_fork::ReplayPastFork;
 use crate::observe::replay_stall::ReplayStall;
 use crate::observe::replayed_timeline::{
     ReplayPosition, ReplayedTimeline, StreamedTimeline, is_replaying,
@@ -115,6 +118,7 @@ pub struct Observer {
     activity: Activity,
     crashes: Crashes,
     exhaustion: Exhaustion,
+    replay_past_fork: ReplayPastFork,
     replay_stall: ReplayStall,
     receiver: KnownReceiver,
     replayed_timeline: ReplayedTimeline,
@@ -142,6 +146,7 @@ impl Observer {
             activity: Activity::default(),
             crashes: Crashes::default(),
             exhaustion: Exhaustion::default(),
+            replay_past_fork: ReplayPastFork::default(),
             replay_stall: ReplayStall::default(),
             receiver: KnownReceiver::default(),
             replayed_timeline: ReplayedTimeline::default(),
@@ -245,7 +250,7 @@ impl Observer {
         );
         match found {
             Alive::Postmaster(postmaster) if postmaster.accepts_clients() => {
-                let state = match state {
+                let mut state = match state {
                     Server::Refusing(refusing) => Server::Refusing(
                         without_login::complete(
                             server,
@@ -258,6 +263,16 @@ impl Observer {
                     ),
                     other => other,
                 };
+                if let (Server::Running(standby), DataDirectory::Present(control)) =
+                    (&mut state, &data)
+                    && standby.in_recovery
+                {
+                    let started = (postmaster.pid, postmaster.start_ticks);
+                    (self
+                        .replay_past_fork
+                        .correct(server, started, control, standby))
+                    .await;
+                }
                 (found, data, state)
             }
             // The server has stopped or begun to stop meanwhile, so the control data is stale.
@@ -421,8 +436,9 @@ impl Observer {
             (running.timeline, running.received) = (Some(timeline), end);
         }
         running.replay_stall = self.replay_stall.cause(&session, &running).await;
+        let receives_wal = running.streaming && running.latest_end.is_some();
         let is_disconnected_from_remote =
-            running.in_recovery && !running.streaming && server.config().standby_cluster.is_some();
+            running.in_recovery && !receives_wal && server.config().standby_cluster.is_some();
         if is_disconnected_from_remote && let Some(timeline) = running.timeline {
             let server = server.clone();
             let fork =

@@ -180,8 +180,8 @@ pub struct RunningServer {
     /// Primary: the rows of its timeline's history file (ancestors, oldest first; `at` and
     /// `new_leader` unset); empty on timeline 1 and on a standby.
     pub history: Vec<HistoryRow>,
-    /// On a primary, the current WAL timeline. On a standby, the timeline of the WAL receiver or
-    /// else of the control file.
+    /// On a primary, the current WAL timeline. On a standby, that of the newest WAL that replay can
+    /// reach.
     pub timeline: Option<Timeline>,
     /// Primary: flushed WAL position; zero if it rejects all of the agent's connections. Standby:
     /// zero.
@@ -219,8 +219,9 @@ pub struct RunningServer {
     /// Of a standby with an upstream: a recovery parameter that pgherd manages differs from the
     /// value that [`crate::Operation::Follow`] would set for this upstream.
     pub recovery_parameters_outdated: bool,
-    /// In a standby cluster, while the standby is not streaming: the next timeline and the position
-    /// at which it forks from the standby's timeline, according to a history file from the source.
+    /// A newer timeline, and the position at which it forks from the standby's timeline according to
+    /// a local history file. Set if replay has passed that position, and in a standby cluster while
+    /// the standby is not streaming.
     pub forked_at: Option<(Timeline, Lsn)>,
     /// Replication slots (not temporary ones).
     pub slots: Vec<SeenSlot>,

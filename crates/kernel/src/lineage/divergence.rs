@@ -10,18 +10,21 @@ use pgherd_types::{
     Cluster, ControlData, Lsn, Member, Role, RunningServer, StandbyCluster, Timeline, TimelineCause,
 };
 
-/// Checks a running standby. One that streams from the leader has not diverged, because PostgreSQL
-/// verifies that before it sends WAL. The timeline must be that of the WAL position; the control
-/// file may still show an older one.
+/// Checks a running standby. The leader sends only WAL of its own history, so a standby that streams
+/// from it has not diverged, unless replay has missed a timeline switch. The timeline must be that of
+/// the WAL position; the control file may still show an older one.
 pub(super) fn of_running(
     view: &View,
     cluster: &Cluster,
     leader: &Member,
     running: &RunningServer,
 ) -> Lineage {
+    // A WAL receiver that has requested a position beyond the leader's may wait for it.
     let streams_from_leader = running.streaming
+        && running.latest_end.is_some()
         && running.upstream.is_some()
-        && running.upstream == leader.doc.endpoint();
+        && running.upstream == leader.doc.endpoint()
+        && from_source(running).is_none();
     match (running.timeline, running.position()) {
         _ if streams_from_leader => Lineage::Current,
         (Some(timeline), Some(end)) => compare_history(view, cluster, leader, timeline, end, false),
@@ -221,8 +224,8 @@ fn compare_history(
     }
 }
 
-/// Detects a server that has replayed its timeline beyond the switch point in the remote primary's
-/// history.
+/// Detects a server that has replayed its timeline beyond the switch point in a history file from
+/// its source, which is the remote primary in a standby cluster.
 pub fn from_source(running: &RunningServer) -> Option<Diverged> {
     let (newest, ended) = running.forked_at?;
     let timeline = running.timeline?;

@@ -295,6 +295,19 @@ mod tests {
     }
 
     #[test]
+    fn a_streaming_standby_that_has_replayed_past_the_fork_is_stopped() {
+        let streaming = |switch| {
+            let fork = (pgherd_types::Timeline(2), pgherd_types::Lsn(switch));
+            promoted_elsewhere(replica(), switch).with_server(|s| s.forked_at = Some(fork))
+        };
+        check(streaming(1000), "Hold", "Following");
+        check(streaming(999), "Hold", "CheckingDivergence");
+        check(proven(streaming(999), 1, 2), "Stop Fast", "Diverged");
+        let waiting = promoted_elsewhere(replica(), 999).with_server(|s| s.latest_end = None);
+        check(proven(waiting, 1, 2), "Stop Fast", "Diverged");
+    }
+
+    #[test]
     fn a_divergence_is_confirmed_by_later_observations_before_the_stop() {
         let case = || promoted_elsewhere(isolated(), 999);
         let (view, decision) = case().decide();

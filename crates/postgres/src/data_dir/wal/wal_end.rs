@@ -54,9 +54,19 @@ pub(crate) fn standby_wal_end(
     timeline: Timeline,
     replayed: Lsn,
 ) -> Result<(Timeline, Lsn)> {
+    end_after(options, timeline, replayed, replayed)
+}
+
+/// Searches from `begin`, and ignores the timelines that fork off before `replayed`.
+fn end_after(
+    options: &PostgresOptions,
+    timeline: Timeline,
+    begin: Lsn,
+    replayed: Lsn,
+) -> Result<(Timeline, Lsn)> {
     let files = WalFiles::of(options)?;
     let (timeline, begin) =
-        received_later(options, &files, timeline, replayed)?.unwrap_or((timeline, replayed));
+        received_later(options, &files, timeline, replayed)?.unwrap_or((timeline, begin));
     let end = last_record_end(&files, timeline, begin)?;
     Ok((timeline, end.unwrap_or(begin)))
 }
@@ -66,7 +76,9 @@ pub(crate) fn standby_wal_end_without_position(
     options: &PostgresOptions,
     control: &ControlData,
 ) -> Result<(Timeline, Lsn)> {
-    standby_wal_end(options, control.wal_timeline(), begin(options, control)?)
+    let begin = begin(options, control)?;
+    let replayed = begin.max(control.min_recovery_lsn);
+    end_after(options, control.wal_timeline(), begin, replayed)
 }
 
 /// The end of the WAL in a data directory whose server is stopped or in crash recovery.
