@@ -132,6 +132,8 @@ pub struct Checks {
     pub early_failovers: BTreeSet<Timeline>,
     /// The timelines on which a commit was acknowledged, unless an operator had overridden a guarantee.
     pub protected_timelines: BTreeSet<Timeline>,
+    /// The end of every commit record, acknowledged or not.
+    pub commit_records: BTreeSet<(Timeline, u64)>,
     /// The timelines that the next promotion skipped while the guarantee was in effect.
     pub skipped_timelines: BTreeSet<Timeline>,
     /// An acknowledged commit has been in two sites, so the new cluster has applied strict mode.
@@ -167,6 +169,7 @@ impl Checks {
             interruptions: vec![Default::default(); nodes],
             early_failovers: BTreeSet::new(),
             protected_timelines: BTreeSet::new(),
+            commit_records: BTreeSet::new(),
             skipped_timelines: BTreeSet::new(),
             has_replicated_across_sites: false,
             last_primary_before_rollback: None,

@@ -16,7 +16,7 @@ use pgherd_kernel::Observation;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{
     CloneMethods, Instant, LeaseId, Lsn, Operation, OperationEnd, OperationId, Promotion, StopMode,
-    SystemId, Upstream,
+    SystemId, Timeline, Upstream,
 };
 
 /// How long a fast shutdown may make no progress.
@@ -293,7 +293,7 @@ impl World {
         is_late.then(|| self.sync_rng.range(20, LATE_RELOAD_MAX_MS).min(until_heal))
     }
 
-    fn op_promote(&mut self, n: usize, timeline: pgherd_types::Timeline, min_lsn: Lsn) {
+    fn op_promote(&mut self, n: usize, timeline: Timeline, min_lsn: Lsn) {
         self.check_promotion_floor(n, min_lsn);
         let pg = &self.nodes[n].pg;
         if pg.proc != Proc::Running || !pg.in_recovery || pg.stalled_until > self.now {
@@ -462,6 +462,22 @@ impl World {
         let usable =
             node.up && node.pg.admits_sessions() && self.net.both(End::Node(source), End::Node(n));
         Some((source, node.pg.data.clone().filter(|_| usable)?))
+    }
+
+    /// Does `ours` have a commit record, acknowledged or not, that `theirs` lacks? All WAL of a remote
+    /// primary counts as commits.
+    pub fn has_commit_beyond(&self, ours: &Data, theirs: &Data) -> bool {
+        let timelines = ours.history.iter().map(|row| row.timeline);
+        timelines.chain([ours.timeline]).any(|timeline| {
+            let (from, to) = (theirs.end_on(timeline) + 1, ours.end_on(timeline));
+            let is_remote = timeline > Timeline(1) && !self.checks.made.contains_key(&timeline);
+            let records = || {
+                self.checks
+                    .commit_records
+                    .range((timeline, from)..=(timeline, to))
+            };
+            from <= to && (is_remote || records().next().is_some())
+        })
     }
 
     fn clone_from(

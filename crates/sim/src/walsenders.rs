@@ -198,6 +198,8 @@ impl World {
     pub fn commit(&mut self, n: usize, end: u64) {
         let now = self.now;
         let pg = &mut self.nodes[n].pg;
+        let record = pg.data.as_ref().map(|data| (data.timeline, end));
+        self.checks.commit_records.extend(record);
         if pg.sync.in_force.is_none() || end <= pg.sync.falsely_released {
             return self.acknowledge(n, end);
         }

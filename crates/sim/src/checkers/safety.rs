@@ -312,8 +312,12 @@ impl World {
         let after_early_failover =
             timeline.is_some_and(|it| self.checks.early_failovers.contains(&it));
         let abandoned = &self.etcd.cluster.status.abandoned_timelines;
+        let is_disposable = (self.nodes[n].pg.data.as_ref()).is_some_and(|ours| {
+            !ours.timeline_is_known_to(theirs) && !self.has_commit_beyond(ours, theirs)
+        });
         match self.setup.settings.rewind.use_pg_rewind {
             Some(true) => {}
+            None if is_disposable => {}
             // The check above has verified that it has no acknowledged commit.
             None if timeline.is_some_and(|it| abandoned.contains(&it)) => {}
             None if after_early_failover => self.trace.count("happened:rewind by default"),
@@ -325,7 +329,8 @@ impl World {
     }
 
     /// S6: a timeline of this cluster that is not in the leader's history is never rewound or
-    /// replaced automatically, unless it is declared abandoned and has no acknowledged commit.
+    /// replaced automatically, unless the leader lacks none of its commit records, or it is declared
+    /// abandoned and has no acknowledged commit.
     pub fn check_no_timeline_is_discarded(&mut self, n: usize, leader: &Data) {
         if let Some(ours) = &self.nodes[n].pg.data
             && self.is_in_force(ours)
@@ -338,6 +343,11 @@ impl World {
             {
                 self.note_exemption(Exemption::AbandonedTimeline);
                 return self.trace.count("happened:abandoned timeline discarded");
+            }
+            if !self.has_commit_beyond(ours, leader) {
+                return self
+                    .trace
+                    .count("happened:timeline without commits discarded");
             }
             self.fail(format!(
                 "S6: n{} discards timeline {}, which is not in the leader's history",
