@@ -5,9 +5,9 @@ use pgherd_backup::{check_restore, run_restore_step, switch_wal};
 use pgherd_postgres::operations::unarchived_wal::{leave_copied_to_source, return_waiting};
 use pgherd_postgres::{
     OperationControl, Outcome, Postgres, bootstrap, check_remote_site, check_slot_copy,
-    clone_by_basebackup, clone_from, clone_preferring_backup, copy_slots, follow, free_full_volume,
-    pre_promote, promote, restore, rewind, start_primary, start_replica, stop_fast,
-    stop_immediately,
+    clone_by_basebackup, clone_from, clone_preferring_backup, compare_wal, copy_slots, follow,
+    free_full_volume, pre_promote, promote, restore, rewind, start_primary, start_replica,
+    stop_fast, stop_immediately,
 };
 use pgherd_types::{CloneMethods, Operation, OperationEnd, RestoreQuery, StopMode, TaskEnd};
 use pgherd_upgrade::{discard_staged_upgrade, run_upgrade_step, suspend_unprepared_archive};
@@ -50,10 +50,7 @@ pub(super) async fn perform(
             false => result,
         }
     };
-    match work.await {
-        Ok(()) => OperationEnd::Done,
-        Err(e) => e.end(),
-    }
+    work.await.unwrap_or_else(|e| e.end())
 }
 
 pub(super) const fn starts(operation: &Operation) -> bool {
@@ -78,8 +75,8 @@ async fn run(
     server: &Arc<Postgres>,
     operation: &Operation,
     control: &OperationControl,
-) -> Outcome<()> {
-    match operation {
+) -> Outcome<OperationEnd> {
+    let result = match operation {
         Operation::Bootstrap => bootstrap(server, control).await,
         Operation::Clone {
             from,
@@ -96,6 +93,13 @@ async fn run(
         },
         Operation::Restore => restore(server, control).await,
         Operation::Rewind { from } => rewind(server, from, control),
+        Operation::CompareWal {
+            from,
+            control: data,
+            ..
+        } => {
+            return compare_wal(server, from, data, control).map(OperationEnd::Compared);
+        }
         Operation::StartPrimary => start_primary(server, control),
         Operation::StartReplica { upstream } => start_replica(server, upstream.as_ref(), control),
         Operation::Follow { upstream } => follow(server, upstream.as_ref(), control).await,
@@ -121,7 +125,8 @@ async fn run(
         } => stop_immediately(server, control),
         Operation::PointInTime(step) => run_restore_step(server, step, control).await,
         Operation::Upgrade(step) => run_upgrade_step(server, step, control),
-    }
+    };
+    result.map(|()| OperationEnd::Done)
 }
 
 /// Does not block the thread.

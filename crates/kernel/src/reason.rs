@@ -404,6 +404,9 @@ pub enum Reason {
     Diverged(Diverged),
     /// A former primary is not started until it is known whether it has diverged from the leader.
     DivergenceUnknown { cause: &'static str },
+    /// The local WAL is being compared with the leader's, to find a duplicate timeline ID or a
+    /// timeline without commits.
+    ComparingWal { leader: MemberName },
     /// `pg_rewind` is waiting for the new primary to complete a checkpoint.
     AwaitingCheckpoint { leader: MemberName },
     /// This node is running `pg_rewind` on its diverged data directory.

@@ -3,6 +3,7 @@
 pub mod blocked_replay;
 pub mod bootstrap;
 mod capacity;
+pub mod compare_wal;
 pub mod dcs_unreachable;
 pub mod diverged;
 pub mod follow;

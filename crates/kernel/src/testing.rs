@@ -14,6 +14,7 @@ pub const LEASE: LeaseId = LeaseId::new(11);
 const OTHER: LeaseId = LeaseId::new(99);
 pub const SYSTEM: SystemId = SystemId(7_000_000_000_000_000_001);
 
+#[derive(Clone)]
 pub struct Case {
     pub view: View,
     pub cluster: Cluster,
@@ -524,4 +525,13 @@ impl Clock for Now {
         let mono = Instant::from_millis(ms);
         Self { mono, ..self }
     }
+}
+
+/// The WAL has been compared with that of the leader `b`.
+pub fn compared(case: Case, result: pgherd_types::WalComparison) -> Case {
+    let (view, _) = case.clone().build();
+    let leader = view.cluster.get().unwrap().leader_member().unwrap();
+    let operation = crate::lineage::divergence::comparison_with(&view, leader).unwrap();
+    let end = pgherd_types::OperationEnd::Compared(result);
+    case.with_view(|v| v.lineage.comparison_ended(&operation, &end, 0))
 }

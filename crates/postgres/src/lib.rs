@@ -56,6 +56,7 @@ pub use operations::analyze::analyze_after_promotion;
 pub use operations::basebackup::refusal as basebackup_refusal;
 pub use operations::bootstrap::bootstrap;
 pub use operations::clone::{clone_by_basebackup, clone_from, clone_preferring_backup, restore};
+pub use operations::compare_wal::compare_wal;
 pub use operations::copy_slots::{check_slot_copy, copy as copy_slots};
 pub use operations::follow::follow;
 pub use operations::full_volume::free_space as free_full_volume;

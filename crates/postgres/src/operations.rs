@@ -9,7 +9,7 @@
 //! - Promotion: `promote`, `first_checkpoint`, `analyze`, and `remote_site` for the other site.
 //! - Stop: `shutdown_preparation`, `checkpoint`, `stop`, `shutdown_timer`, `crash_restart`, and
 //!   what delays it: `wal_receivers`, `waiting_workers`.
-//! - Rewind: `rewind`, `pg_rewind`, `single_user`, `source_files`, `rewind_check`.
+//! - Rewind: `rewind`, `pg_rewind`, `single_user`, `source_files`, `rewind_check`, `compare_wal`.
 //! - WAL archive: `unarchived_wal`, `ready_wal`, `timeline_gaps`, `upgrade_marker`, `shell`.
 //! - Replication slots: `copy_slots`, `invalidate_slots`.
 
@@ -20,6 +20,7 @@ pub mod bootstrap;
 pub(crate) mod by_hand;
 pub(crate) mod checkpoint;
 pub(crate) mod clone;
+pub(crate) mod compare_wal;
 pub(crate) mod copy_slots;
 mod crash_restart;
 pub(crate) mod custom_bootstrap;

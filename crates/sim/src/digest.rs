@@ -128,6 +128,7 @@ impl Digest {
                 self.flag(*replace);
             }
             Operation::Rewind { from }
+            | Operation::CompareWal { from, .. }
             | Operation::CopySlots { from, .. }
             | Operation::CheckSlotCopy { from, .. } => self.upstream(from),
             Operation::StartReplica { upstream } | Operation::Follow { upstream } => {

@@ -16,7 +16,7 @@ use pgherd_kernel::Observation;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{
     CloneMethods, Instant, LeaseId, Lsn, Operation, OperationEnd, OperationId, Promotion, StopMode,
-    SystemId, Timeline, Upstream,
+    SystemId, Timeline, Upstream, WalComparison,
 };
 
 /// How long a fast shutdown may make no progress.
@@ -181,7 +181,9 @@ impl World {
             Operation::Follow { upstream } => self.op_follow(n, id, upstream),
             Operation::CopySlots { from, slots } => self.op_copy_slots(n, &from, &slots),
             Operation::CheckSlotCopy { from, slots } => self.op_check_slot_copy(n, &from, &slots),
-            Operation::CheckRemoteSite { .. } => self.op_create(n, id, 1, 200),
+            Operation::CheckRemoteSite { .. } | Operation::CompareWal { .. } => {
+                self.op_create(n, id, 1, 200)
+            }
             Operation::PrePromote => {
                 let is_slow = self.random_failure(200);
                 self.op_create(n, id, 1, if is_slow { SLOW_PRE_PROMOTE_MS } else { 5 });
@@ -374,6 +376,7 @@ impl World {
             | Operation::Clone { .. }
             | Operation::Restore
             | Operation::Rewind { .. }
+            | Operation::CompareWal { .. }
                 if fails =>
             {
                 self.op_ends(n, OperationEnd::Failed("injected failure".into()));
@@ -411,6 +414,10 @@ impl World {
             }
             Operation::Rewind { from } => {
                 let end = self.rewind_from(n, &from);
+                self.op_ends(n, end);
+            }
+            Operation::CompareWal { from, .. } => {
+                let end = self.compare_wal(n, &from);
                 self.op_ends(n, end);
             }
             Operation::Follow { upstream: None }
@@ -462,6 +469,21 @@ impl World {
         let usable =
             node.up && node.pg.admits_sessions() && self.net.both(End::Node(source), End::Node(n));
         Some((source, node.pg.data.clone().filter(|_| usable)?))
+    }
+
+    /// Timeline IDs are unique in the model, so only a leader that has lost WAL has a duplicate.
+    fn compare_wal(&self, n: usize, from: &Upstream) -> OperationEnd {
+        let primary = |(source, _): &(usize, Data)| !self.nodes[*source].pg.in_recovery;
+        let (Some(ours), Some((_, theirs))) = (
+            &self.nodes[n].pg.data,
+            self.data_of(from, n).filter(primary),
+        ) else {
+            return OperationEnd::Failed("the source is unreachable or not a primary".into());
+        };
+        OperationEnd::Compared(WalComparison {
+            has_duplicate_id: ours.end_on(theirs.timeline) > theirs.wal_end,
+            is_disposable: !ours.is_within(&theirs) && !self.has_commit_beyond(ours, &theirs),
+        })
     }
 
     /// Does `ours` have a commit record, acknowledged or not, that `theirs` lacks? All WAL of a remote
@@ -603,6 +625,7 @@ impl World {
             | Operation::PrePromote
             | Operation::Upgrade(_)
             | Operation::PointInTime(_)
+            | Operation::CompareWal { .. }
             | Operation::Rewind { .. } => {
                 let inc = self.nodes[n].inc;
                 self.push(self.now + 100, Ev::OpStep { n, inc, id });
@@ -649,6 +672,7 @@ impl World {
                 | Operation::Restore
                 | Operation::CheckRemoteSite { .. }
                 | Operation::PrePromote
+                | Operation::CompareWal { .. }
                 | Operation::Rewind { .. },
                 _,
             ) => None,
@@ -680,7 +704,7 @@ fn endpoint(upstream: Upstream) -> (String, u16) {
 
 fn kind(end: &OperationEnd) -> &'static str {
     match end {
-        OperationEnd::Done => "done",
+        OperationEnd::Done | OperationEnd::Compared(_) => "done",
         OperationEnd::Failed(_) | OperationEnd::Refused(_) => "failed",
         OperationEnd::Cancelled => "cancelled",
         OperationEnd::TooLate => "too late",
@@ -704,6 +728,7 @@ fn describe(operation: &Operation) -> String {
         } => format!("reinitialization from {}", from.member),
         Operation::Restore => "restore without a source".to_owned(),
         Operation::Rewind { from } => format!("rewind from {}", from.member),
+        Operation::CompareWal { from, .. } => format!("WAL comparison with {}", from.member),
         Operation::StartPrimary => "start as primary".to_owned(),
         Operation::StartReplica { upstream } => {
             format!(

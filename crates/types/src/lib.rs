@@ -113,7 +113,7 @@ pub use member_record::{MemberRecord, MemberRecords, RecordedState};
 pub use network::SlowNetwork;
 pub use node_status::{NodeStatus, RefusedRequest};
 pub use observed_lease::ObservedLease;
-pub use operation::{CloneMethods, Operation, OperationEnd, OperationId, StopMode};
+pub use operation::{CloneMethods, Operation, OperationEnd, OperationId, StopMode, WalComparison};
 pub use peer::{Candidacy, PeerReport, PeerResponse, PeerStatus, PeerTarget, ServerWal, Silence};
 pub use pooler::{
     MemberPoolers, OnPauseTimeout, PauseId, PauseReport, PauseRequest, PauseResponse, PoolerOrder,

@@ -1,6 +1,8 @@
 //! Operations on PostgreSQL. Only one runs at a time.
 
-use crate::{Decoding, Error, Lsn, RestoreStep, SystemId, Timeline, UpgradeStep, Upstream};
+use crate::{
+    ControlData, Decoding, Error, Lsn, RestoreStep, SystemId, Timeline, UpgradeStep, Upstream,
+};
 use std::collections::BTreeMap;
 
 /// Identifies an operation. Numbers increase.
@@ -50,6 +52,14 @@ pub enum Operation {
     Rewind {
         /// The leader.
         from: Upstream,
+    },
+    /// Compare the local WAL with the leader's, without changing anything. Ends as
+    /// [`OperationEnd::Compared`], with a result that applies while all fields stay the same.
+    CompareWal {
+        /// The leader.
+        from: Upstream,
+        leader_timeline: Timeline,
+        control: Box<ControlData>,
     },
     /// Start as the primary on the current timeline, after a crash or a bootstrap. Requires the
     /// leader lock.
@@ -126,6 +136,7 @@ impl Operation {
             Self::Clone { .. } => "bootstrap from",
             Self::Restore => "bootstrap (without leader)",
             Self::Rewind { .. } => "running pg_rewind from",
+            Self::CompareWal { .. } => "comparing WAL",
             Self::StartPrimary => "starting primary",
             Self::StartReplica { .. } => "starting as a secondary",
             Self::Follow { .. } => "changing primary_conninfo",
@@ -147,6 +158,7 @@ impl Operation {
             Self::Clone { .. } => "replica bootstrap",
             Self::Restore => "bootstrap (without leader)",
             Self::Rewind { .. } => "pg_rewind",
+            Self::CompareWal { .. } => "WAL comparison",
             Self::StartPrimary => "primary startup",
             Self::StartReplica { .. } => "standby startup",
             Self::Follow { .. } => "upstream change",
@@ -161,9 +173,19 @@ impl Operation {
     }
 }
 
+/// The result of [`Operation::CompareWal`]. A field is true only if that is proven.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
+pub struct WalComparison {
+    /// A timeline ID denotes different WAL on the two servers, which pg_rewind cannot detect.
+    pub has_duplicate_id: bool,
+    /// There is WAL that the leader lacks, and it has no commit and no prepared transaction.
+    pub is_disposable: bool,
+}
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OperationEnd {
     Done,
+    Compared(WalComparison),
     /// The state of PostgreSQL is unknown until the next observation.
     Failed(Error),
     /// The `pre_promote` script has vetoed the promotion.
@@ -178,7 +200,7 @@ impl OperationEnd {
     pub fn failure(&self) -> Option<&Error> {
         match self {
             Self::Failed(cause) | Self::Refused(cause) => Some(cause),
-            Self::Done | Self::Cancelled | Self::TooLate => None,
+            Self::Done | Self::Compared(_) | Self::Cancelled | Self::TooLate => None,
         }
     }
 }

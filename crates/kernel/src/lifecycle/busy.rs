@@ -65,6 +65,7 @@ pub fn busy(view: &View, running: &RunningOperation, now: Instant) -> Verdict {
     let is_obsolete = match &running.operation {
         Operation::Bootstrap => has_leader,
         Operation::PrePromote => true,
+        Operation::CompareWal { .. } => !has_leader,
         // A voter that no longer has to suspend replication may follow the new leader, or run for
         // leader.
         Operation::Follow { upstream: None } => !view.replication_suspended(),

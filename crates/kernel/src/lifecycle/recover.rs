@@ -22,7 +22,7 @@ use crate::lineage::timelines::may_resume;
 use crate::lineage::{Evidence, Lineage, classify};
 use crate::replica::diverged::{diverged, half_rewound};
 use crate::replica::follow::copy_slots;
-use crate::replica::upstream;
+use crate::replica::{compare_wal, upstream};
 use crate::state::crash_recovery::CRASH_WINDOW;
 use crate::state::update::ViewUpdate;
 use crate::steps::{
@@ -278,7 +278,11 @@ fn rejoin(
             false => Reason::LeaderKeyWithoutLease { leader },
         });
     };
-    match classify(cluster, Evidence::Stopped(view, control, member)) {
+    let lineage = classify(cluster, Evidence::Stopped(view, control, member));
+    if let Some(verdict) = compare_wal::if_needed(view, cluster, member, &lineage, now) {
+        return verdict;
+    }
+    match lineage {
         Lineage::Diverged(found) => diverged(view, cluster, member, control, found, now),
         Lineage::Unknown(cause) if !control.standby_signal => {
             standby_cluster::former_primary(view, now)
@@ -442,7 +446,8 @@ mod tests {
                     (leader.doc.timeline, leader.doc.pgherd) = (Some(Timeline(3)), theirs);
                 })
         };
-        check(skipped(Some("0.1.0")), "Hold", "Diverged");
+        let with_commit = compared(skipped(Some("0.1.0")), Default::default());
+        check(with_commit, "Hold", "Diverged");
         check(skipped(None), "Hold", "DivergenceUnknown");
     }
 

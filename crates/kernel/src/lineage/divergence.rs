@@ -5,9 +5,10 @@
 use super::Lineage;
 use crate::View;
 use crate::state::lineage::Diverged;
-use alloc::string::String;
+use alloc::{boxed::Box, string::String};
 use pgherd_types::{
-    Cluster, ControlData, Lsn, Member, Role, RunningServer, StandbyCluster, Timeline, TimelineCause,
+    Cluster, ControlData, Lsn, Member, Operation, Role, RunningServer, StandbyCluster, Timeline,
+    TimelineCause, WalComparison,
 };
 
 /// Checks a running standby. The leader sends only WAL of its own history, so a standby that streams
@@ -19,6 +20,9 @@ pub(super) fn of_running(
     leader: &Member,
     running: &RunningServer,
 ) -> Lineage {
+    if let Some(found) = duplicate_timeline(view, leader) {
+        return Lineage::Diverged(found);
+    }
     // A WAL receiver that has requested a position beyond the leader's may wait for it.
     let streams_from_leader = running.streaming
         && running.latest_end.is_some()
@@ -76,7 +80,8 @@ pub(super) fn of_stopped(
     leader: &Member,
     control: &ControlData,
 ) -> Lineage {
-    if let Some(found) = known_divergence(view, cluster, leader, control) {
+    let known = || known_divergence(view, cluster, leader, control);
+    if let Some(found) = duplicate_timeline(view, leader).or_else(known) {
         return Lineage::Diverged(found);
     }
     if control.standby_signal {
@@ -125,6 +130,41 @@ fn known_divergence(
         .diverged()
         .cloned()
         .filter(|found| same(found) && holds(found))
+}
+
+/// The operation that compares the data directory, in its current state, with the leader's WAL.
+pub fn comparison_with(view: &View, leader: &Member) -> Option<Operation> {
+    let control = ControlData {
+        wal_end: None,
+        wal_extent: None,
+        ..view.control()?.clone()
+    };
+    Some(Operation::CompareWal {
+        from: leader.upstream()?,
+        leader_timeline: leader.doc.timeline?,
+        control: Box::new(control),
+    })
+}
+
+/// The result of that operation, if it has run.
+pub fn comparison(view: &View, leader: &Member) -> Option<WalComparison> {
+    view.lineage.comparison(&comparison_with(view, leader)?)
+}
+
+fn duplicate_timeline(view: &View, leader: &Member) -> Option<Diverged> {
+    comparison(view, leader).filter(|it| it.has_duplicate_id)?;
+    let timeline = view.control()?.wal_timeline();
+    Some(Diverged {
+        timeline,
+        leader_timeline: leader.doc.timeline?,
+        end: None,
+        text: format!(
+            "diverged: this node on timeline {timeline} and the leader {} have different WAL under \
+             the same timeline ID",
+            leader.name
+        ),
+        remark: None,
+    })
 }
 
 /// Whether the DCS once recorded this timeline and no longer does. The leader may then be outdated,

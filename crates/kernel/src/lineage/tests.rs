@@ -77,7 +77,8 @@ fn a_lost_database_stays_excluded_after_the_history_was_pruned() {
     let stopped = primary()
         .stopped()
         .with_control(|it| it.wal_end = Some(Lsn(1001)));
-    check(long_after_a_recovery(stopped), "Hold", "Diverged");
+    let with_commit = compared(long_after_a_recovery(stopped), Default::default());
+    check(with_commit, "Hold", "Diverged");
 }
 
 #[test]

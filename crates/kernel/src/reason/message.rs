@@ -711,6 +711,9 @@ impl Reason {
             Self::DivergenceUnknown { cause } => {
                 err!("not starting the former primary yet: {cause}")
             }
+            Self::ComparingWal { leader } => {
+                err!("comparing the local WAL with that of the leader {leader} before following it")
+            }
             Self::UnregisteredStandby => err!(
                 "not starting this standby: the DCS has no initialize key, and another member may \
                  have newer data",

@@ -18,12 +18,16 @@
 //! nothing left to protect. Unless `use_pg_rewind` is `false`, it is reinitialized regardless of
 //! the other two settings: after three failures, or immediately if the rewind cannot be repeated.
 //!
+//! A timeline that the leader does not have is discarded only if it has no commit. If it also has
+//! the ID of one of the leader's timelines, `pg_rewind` cannot find the fork. It has nothing to
+//! protect either, and is reinitialized under the same condition.
+//!
 //! A former primary stays stopped until the leader has finished its promotion and `history` is
 //! complete. A running standby is judged by the timeline of its newest WAL, because its control
 //! file can show an older one. The keys in etcd are not all updated together, so a standby is
 //! stopped only if information that is at least 1 s newer confirms the divergence.
 
-use crate::lineage::divergence::{has_no_acknowledged_commit, is_covered_by_policy};
+use crate::lineage::divergence::{comparison, has_no_acknowledged_commit, is_covered_by_policy};
 use crate::replica::source::Source;
 use crate::state::lineage::Diverged;
 use crate::state::update::ViewUpdate;
@@ -136,7 +140,9 @@ pub fn diverged(
     now: Instant,
 ) -> Verdict {
     let policy = view.settings.rewind;
-    if !control.rewind_interrupted && !is_covered_by_policy(cluster, &found) {
+    let compared = comparison(view, leader).unwrap_or_default();
+    let is_foreign = compared.has_duplicate_id || !is_covered_by_policy(cluster, &found);
+    if is_foreign && !compared.is_disposable && !control.rewind_interrupted {
         if !cluster.status_is_leaders && leader.doc.pgherd.is_some() {
             // The leader may be about to declare the timeline abandoned.
             let cause = "the leader has not published its status yet";
@@ -145,7 +151,8 @@ pub fn diverged(
         let remark = Some(unknown_timeline());
         return report(Diverged { remark, ..found });
     }
-    let by_default = has_no_acknowledged_commit(cluster, &found) || control.rewind_interrupted;
+    let by_default =
+        is_foreign || has_no_acknowledged_commit(cluster, &found) || control.rewind_interrupted;
     // A new leader publishes its history before `status`, which records how it took over.
     let may_be_early = view.settings.allows_early_failover()
         && leader.doc.early_failover
@@ -156,17 +163,19 @@ pub fn diverged(
             .with_update(ViewUpdate::Diverged(found));
     }
     let use_pg_rewind = policy.use_pg_rewind.unwrap_or(by_default);
-    let can_rewind = use_pg_rewind && control.rewindable;
+    let can_rewind = use_pg_rewind && control.rewindable && !compared.has_duplicate_id;
     let ended = view
         .ended
         .as_ref()
         .filter(|ended| matches!(ended.operation, Operation::Rewind { .. }));
     let failed = ended.map_or(0, |ended| ended.failures);
     let rewind_exhausted = !can_rewind || failed >= REWINDS_MAX || control.needs_reinitialization;
-    // A partially rewound data directory has nothing left to protect.
-    let half_rewound = use_pg_rewind && control.rewind_interrupted;
-    let may_replace =
-        policy.replace_on_divergence || half_rewound || (can_rewind && policy.replace_on_failure);
+    // Neither data directory has anything left to protect.
+    let replaces_rewind =
+        use_pg_rewind && (control.rewind_interrupted || compared.has_duplicate_id);
+    let may_replace = policy.replace_on_divergence
+        || replaces_rewind
+        || (can_rewind && policy.replace_on_failure);
     if rewind_exhausted && may_replace {
         let Some(source) = Source::choose(view, cluster, false) else {
             let remark = Some(NO_SOURCE.into());
@@ -347,7 +356,7 @@ mod tests {
                 .with_view(|v| v.settings.rewind.replace_on_divergence = true)
                 .with_control(|c| c.checkpoint_timeline = Timeline(ours))
                 .with_member("b", |doc| doc.timeline = Some(Timeline(leaders)));
-            let decision = check(case, "Hold", "Diverged");
+            let decision = check(compared(case, Default::default()), "Hold", "Diverged");
             assert!(decision.reason.to_string().contains("pgherd reinit"));
         }
     }

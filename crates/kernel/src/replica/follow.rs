@@ -5,7 +5,7 @@ use crate::lineage::{Evidence, Lineage, classify};
 use crate::operator::restart;
 use crate::replica::diverged::{stop_once_confirmed, suspected};
 use crate::replica::upstream::{differs, wanted_upstream};
-use crate::replica::{blocked_replay, lacks_wal};
+use crate::replica::{blocked_replay, compare_wal, lacks_wal};
 use crate::slots::copy::CopyStep;
 use crate::state::update::ViewUpdate;
 use crate::steps::follow_leader;
@@ -40,11 +40,16 @@ pub fn follow(view: &View, cluster: &Cluster, running: &RunningServer, now: Inst
     // uncertain.
     let rejects_agent = view.controllable().is_none();
     let lineage = classify(cluster, Evidence::Running(view, running, member));
-    match (lineage, still_suspected(view, member, running)) {
+    match (&lineage, still_suspected(view, member, running)) {
         _ if rejects_agent => {}
-        (Lineage::Diverged(found), _) => return stop_once_confirmed(view, found, now),
+        (Lineage::Diverged(found), _) => return stop_once_confirmed(view, found.clone(), now),
         (Lineage::Unknown(_), Some(found)) => return suspected(found.clone()),
         _ => {}
+    }
+    if !matches!(lineage, Lineage::Diverged(_))
+        && let Some(verdict) = compare_wal::if_needed(view, cluster, member, &lineage, now)
+    {
+        return verdict;
     }
     let broken_since = view.service.needs_restart_since();
     // The leader may be broken too, and would reject the new connection until its own restart.

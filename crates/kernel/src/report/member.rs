@@ -322,6 +322,7 @@ pub fn phase(view: &View) -> ServerPhase {
             | Operation::Promote { .. }
             | Operation::Follow { .. }
             | Operation::Rewind { .. }
+            | Operation::CompareWal { .. }
             | Operation::CopySlots { .. }
             | Operation::CheckSlotCopy { .. }
             | Operation::CheckRemoteSite { .. }

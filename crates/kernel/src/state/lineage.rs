@@ -2,7 +2,12 @@
 
 use alloc::string::String;
 use alloc::vec::Vec;
-use pgherd_types::{Error, Instant, Lsn, Timeline};
+use pgherd_types::{
+    Error, Instant, Lsn, Operation, OperationEnd, PostgresState, Timeline, WalComparison,
+};
+
+/// After this many failed comparisons of the WAL, the history alone decides.
+const COMPARISONS_MAX: u32 = 3;
 
 /// The local WAL has diverged from the leader's history.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -40,6 +45,9 @@ pub struct LineageMemory {
     /// Has no acknowledged commit, provided that every commit waits for a standby.
     skipped: Option<Timeline>,
     abandoned: Vec<Timeline>,
+    written: Option<Timeline>,
+    /// The last [`Operation::CompareWal`], and its result.
+    compared: Option<(Operation, WalComparison)>,
 }
 
 impl LineageMemory {
@@ -96,6 +104,43 @@ impl LineageMemory {
     /// The data directory was rewound or replaced, or it follows a different history.
     pub fn divergence_resolved(&mut self) {
         self.diverged = None;
+    }
+
+    /// The timeline on which the data directory was a primary, until it has streamed WAL.
+    pub fn written(&self) -> Option<Timeline> {
+        self.written
+    }
+
+    pub fn server_observed(&mut self, state: &PostgresState) {
+        if state.serving().is_some_and(|it| it.streaming) {
+            self.data_replaced();
+        } else if let Some(control) = state.control().filter(|it| !it.standby_signal) {
+            self.written = Some(control.wal_timeline());
+        }
+    }
+
+    /// The WAL now comes from another server.
+    pub fn data_replaced(&mut self) {
+        (self.written, self.compared) = (None, None);
+    }
+
+    /// The result of exactly this comparison.
+    pub fn comparison(&self, wanted: &Operation) -> Option<WalComparison> {
+        let (operation, result) = self.compared.as_ref()?;
+        (operation == wanted).then_some(*result)
+    }
+
+    pub fn comparison_ended(&mut self, operation: &Operation, end: &OperationEnd, failures: u32) {
+        let result = match end {
+            OperationEnd::Compared(result) => *result,
+            _ if failures < COMPARISONS_MAX => return,
+            // A failure does not refute an earlier proof of a duplicate ID.
+            _ => WalComparison {
+                has_duplicate_id: (self.compared.as_ref()).is_some_and(|it| it.1.has_duplicate_id),
+                is_disposable: false,
+            },
+        };
+        self.compared = Some((operation.clone(), result));
     }
 
     pub fn restore_read(&mut self, timeline: Option<Timeline>, now: Instant) {

@@ -34,6 +34,7 @@ impl View {
         if matches!(state.server, Server::Running(_) | Server::Stopped) {
             self.lineage.verify_skipped(self.server.commits_wait());
         }
+        self.lineage.server_observed(&state);
         self.service.observed(&state);
         self.crash_recovery.observed(&state);
         match state.serving() {
@@ -246,8 +247,12 @@ impl View {
         match (&running.operation, &end) {
             (Operation::Rewind { .. } | Operation::Clone { .. }, OperationEnd::Done) => {
                 self.lineage.divergence_resolved();
+                self.lineage.data_replaced();
                 self.unreplicated = UnreplicatedCommits::Absent;
                 self.slots.copies_removed();
+            }
+            (operation @ Operation::CompareWal { .. }, end) => {
+                self.lineage.comparison_ended(operation, end, failures)
             }
             (Operation::Upgrade(step), end) => self.upgrade_step_finished(step, end, now),
             (Operation::CheckRemoteSite { .. }, OperationEnd::Done) => self.remote_site.clear(now),

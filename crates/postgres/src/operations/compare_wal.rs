@@ -1,0 +1,198 @@
+//! Compares the local WAL with the leader's, without changing anything.
+//!
+//! Servers that were restored to the same target and promoted outside pgherd may have the same
+//! timeline ID and identical history files. Only the contents of their WAL distinguish them.
+
+use crate::data_dir::wal::timeline_files;
+use crate::data_dir::wal::wal_end::standby_wal_end_without_position;
+use crate::data_dir::wal::wal_files::{WalFiles, field};
+use crate::data_dir::wal::wal_reader::{RECORD_HEADER, WalReader};
+use crate::observe::rewind_source::Source;
+use crate::process::control::OperationControl;
+use crate::process::error::{Outcome, Tried};
+use crate::server::Postgres;
+use pgherd_types::{ControlData, HistoryRow, Lsn, Timeline, Upstream, WalComparison, bail};
+use ring::digest::{SHA256, digest};
+use std::fs::File;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::time::Duration;
+
+/// This much WAL is compared at each end of a common timeline.
+const SAMPLE_BYTES: u64 = 1 << 20;
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The offset of a segment's own position in its header.
+const POSITION_AT: u64 = 8;
+/// `RM_XACT_ID`, and its records whose loss a client could notice: commit, prepare, commit prepared
+/// and rollback prepared.
+const TRANSACTION_MANAGER: u8 = 1;
+const DURABLE_OUTCOMES: [u8; 4] = [0x00, 0x10, 0x30, 0x40];
+const OUTCOME_MASK: u8 = 0x70;
+
+/// The part of a server's WAL that lies on one timeline.
+#[derive(Clone, Copy)]
+struct Span {
+    timeline: Timeline,
+    begin: Lsn,
+    end: Lsn,
+}
+
+struct Comparison<'a> {
+    server: &'a Postgres,
+    source: Source<'a>,
+    control: &'a OperationControl,
+    files: WalFiles,
+    /// The local timeline.
+    timeline: Timeline,
+    ours: Vec<Span>,
+    theirs: Vec<Span>,
+}
+
+/// Blocks the thread. The local server is stopped, or a standby that receives no WAL.
+pub fn compare_wal(
+    server: &Postgres,
+    from: &Upstream,
+    data: &ControlData,
+    control: &OperationControl,
+) -> Outcome<WalComparison> {
+    let source = Source::new(server, from)?;
+    let leader = source.checked_state(data.system_id, control)?;
+    let (timeline, end) = standby_wal_end_without_position(&server.options, data)?;
+    let history = timeline_files::history(&server.options.data_dir, timeline);
+    let comparison = Comparison {
+        server,
+        source,
+        control,
+        files: WalFiles::of(&server.options)?,
+        timeline,
+        ours: spans(&history, timeline, end),
+        theirs: spans(&leader.history, Timeline(leader.timeline()), leader.flushed),
+    };
+    let (ours, theirs) = (&comparison.ours, &comparison.theirs);
+    let last = comparison.last_common()?;
+    let fork = ours[last].end.min(theirs[last].end);
+    let is_reused = |own: &Span| theirs.iter().any(|it| it.timeline == own.timeline);
+    let exceeds_leader = last + 1 == theirs.len() && fork < ours[last].end;
+    // The data files may have changes up to these positions, so the WAL must reach them.
+    let is_complete = end > data.checkpoint_lsn && end >= data.min_recovery_lsn;
+    Ok(WalComparison {
+        has_duplicate_id: exceeds_leader || ours[last + 1..].iter().any(is_reused),
+        is_disposable: fork < end && is_complete && comparison.has_no_commit(fork..end)?,
+    })
+}
+
+impl Comparison<'_> {
+    /// The index of the last timeline that both servers have, in `ours` and in `theirs`.
+    fn last_common(&self) -> Outcome<usize> {
+        let pairs = self.ours.iter().zip(&self.theirs);
+        let common = pairs.take_while(|(a, b)| (a.timeline, a.begin) == (b.timeline, b.begin));
+        let common: Vec<_> = common.collect();
+        if common.is_empty() {
+            bail!("timeline {} has no history file", self.timeline);
+        }
+        // The first timeline is that of initdb, which the system identifier makes unique.
+        for (index, (ours, theirs)) in common.into_iter().enumerate().skip(1).rev() {
+            if !self.differs(ours.begin..ours.end.min(theirs.end))? {
+                return Ok(index);
+            }
+        }
+        Ok(0)
+    }
+
+    /// WAL that either server has removed is assumed to be equal.
+    fn differs(&self, wal: Range<Lsn>) -> Outcome<bool> {
+        let last = Lsn(wal.end.0.saturating_sub(1));
+        let last_segment = self.files.begin_of(self.files.number_at(last));
+        let tail = last_segment.max(Lsn(wal.end.0.saturating_sub(SAMPLE_BYTES)));
+        for from in [wal.start, tail.max(wal.start)] {
+            if let Some(sample) = self.sample(from..wal.end)
+                && self.sample_differs(sample)?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The first valid WAL in this range, within one segment. The padding after a segment switch is
+    /// left out, because a standby need not have received it.
+    fn sample(&self, wal: Range<Lsn>) -> Option<Range<Lsn>> {
+        let segment_end = self.files.begin_of(self.files.number_at(wal.start) + 1);
+        let limit = segment_end.min(Lsn(wal.start.0 + SAMPLE_BYTES));
+        let limit = limit.min(wal.end);
+        let mut reader = self.reader();
+        reader.seek_page(wal.start);
+        let mut records = reader
+            .skip_while(|it| it.start < wal.start)
+            .take_while(|it| it.start < limit);
+        let first = records.next()?;
+        let last = records.last().unwrap_or(first);
+        let end = match last.is_switch {
+            true => Lsn(last.start.0 + RECORD_HEADER),
+            false => last.end,
+        };
+        Some(first.start..end.min(limit))
+    }
+
+    fn sample_differs(&self, sample: Range<Lsn>) -> Outcome<bool> {
+        let number = self.files.number_at(sample.start);
+        // The first segment of a timeline begins with a copy of its parent's WAL.
+        let name = |spans: &[Span]| {
+            let mut newest_first = spans.iter().rev();
+            let span = newest_first.find(|it| self.files.number_at(it.begin) <= number);
+            (self.files).name(span.map_or(Timeline(1), |it| it.timeline), number)
+        };
+        let offset = sample.start.0 % self.files.segment;
+        let mut bytes = vec![0; (sample.end.0 - sample.start.0) as usize];
+        let path = self.files.dir.join(name(&self.ours));
+        File::open(&path)
+            .and_then(|file| file.read_exact_at(&mut bytes, offset))
+            .tried(|| format!("read {}", path.display()))?;
+        let file = format!("'pg_wal/{}'", name(&self.theirs));
+        // A recycled file has the position of an older segment.
+        let query = format!(
+            "SELECT 'digest', encode(sha256(pg_read_binary_file({file}, {offset}, {}, true)), 'hex') \
+             WHERE encode(pg_read_binary_file({file}, {POSITION_AT}, 8, true), 'hex') = '{}'",
+            bytes.len(),
+            hex(&self.files.begin_of(number).0.to_ne_bytes()),
+        );
+        let output = self.source.psql(&query, SAMPLE_TIMEOUT, self.control)?;
+        let theirs = output.lines().find_map(|it| it.strip_prefix("digest|"));
+        let ours = hex(digest(&SHA256, &bytes).as_ref());
+        Ok(theirs.is_some_and(|theirs| !theirs.is_empty() && theirs != ours))
+    }
+
+    /// False as well if part of the range is missing or damaged.
+    fn has_no_commit(&self, wal: Range<Lsn>) -> Outcome<bool> {
+        let mut reader = self.reader();
+        reader.seek_record(wal.start);
+        while reader.next().is_some() {
+            self.control.check_cancelled()?;
+            let [info, manager] = field(reader.head(), 16);
+            if manager == TRANSACTION_MANAGER && DURABLE_OUTCOMES.contains(&(info & OUTCOME_MASK)) {
+                return Ok(false);
+            }
+        }
+        Ok(reader.lsn() >= wal.end && reader.finish().is_ok())
+    }
+
+    fn reader(&self) -> WalReader<'_> {
+        WalReader::on_timeline(&self.files, &self.server.options.data_dir, self.timeline)
+    }
+}
+
+/// The timelines of a server whose WAL ends at `end` on `timeline`, the oldest first.
+fn spans(history: &[HistoryRow], timeline: Timeline, end: Lsn) -> Vec<Span> {
+    let ancestors = history.iter().map(|row| (row.timeline, row.switch_lsn));
+    let mut previous_end = Lsn(0);
+    let span = |(timeline, end)| Span {
+        timeline,
+        begin: std::mem::replace(&mut previous_end, end),
+        end,
+    };
+    ancestors.chain([(timeline, end)]).map(span).collect()
+}
+
+fn hex(bytes: &[u8]) -> String {
+    Vec::from_iter(bytes.iter().map(|byte| format!("{byte:02x}"))).concat()
+}
