@@ -33,6 +33,7 @@ mod etcd_outage;
 mod etcd_tls;
 mod events;
 mod explain;
+mod external_restore;
 mod failover_report;
 mod failsafe;
 mod files;

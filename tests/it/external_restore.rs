@@ -1,0 +1,237 @@
+//! Another tool restores every member to the same recovery target, deletes the cluster's keys, and
+//! starts the agents, as the PITR playbooks of Pigsty and Autobase do.
+
+use crate::scenario::*;
+use crate::support::*;
+use pgherd_testkit::node::{Node, command};
+use serde_json::json;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// The target is after the rows 1 to 10, and the same WAL segment continues with 11 to 5000.
+struct Restore {
+    cluster: Cluster,
+    archive: PathBuf,
+    backup: PathBuf,
+}
+
+impl Restore {
+    /// Leaves both members stopped, and the DCS without keys.
+    fn prepare() -> Self {
+        let mut cluster = Cluster::prepare(2, options());
+        let first = &cluster.nodes[0];
+        let (archive, backup) = (
+            first.directory().join("archive"),
+            first.directory().join("backup"),
+        );
+        let dir = archive.display();
+        let archiving = format!(
+            "jit: off\n    archive_mode: 'on'\n    archive_command: mkdir -p {dir} && \
+             cp %p {dir}/.%f && mv -n {dir}/.%f {dir}/%f"
+        );
+        for node in &cluster.nodes {
+            edit_config_file(node, "jit: off", &archiving);
+            node.add_settings(&format!(
+                "  use_pg_rewind: true\n  recovery_conf: {{restore_command: 'cp {dir}/%f %p'}}"
+            ));
+        }
+        cluster.nodes[0].start();
+        cluster.await_primary();
+        let first = &mut cluster.nodes[0];
+        first.sql("CREATE TABLE ledger (id bigint PRIMARY KEY)");
+        first.terminate();
+        copy(&first.data_dir(), &backup);
+        assert!(pg_ctl(first, "start"));
+        insert_rows(first, 1..=10);
+        first.sql("SELECT pg_create_restore_point('target')");
+        insert_rows(first, 11..=5000);
+        // The shutdown archives the last segment.
+        assert!(pg_ctl(first, "stop"));
+        let keys = cluster.keys();
+        for (name, _) in keys.all().1 {
+            keys.delete(&name);
+        }
+        assert_eq!(keys.all().1, []);
+        Self {
+            cluster,
+            archive,
+            backup,
+        }
+    }
+
+    /// Leaves PostgreSQL running, paused at the target or promoted.
+    fn recover(&self, node: usize, action: &str, archive_mode: &str) -> &Node {
+        let node = &self.cluster.nodes[node];
+        let data = node.data_dir();
+        if data.exists() {
+            fs::remove_dir_all(&data).expect("remove the data directory");
+        }
+        copy(&self.backup, &data);
+        let settings = format!(
+            "restore_command = 'cp {}/%f %p'\nrecovery_target_name = 'target'\n\
+             recovery_target_timeline = 'current'\nrecovery_target_action = '{action}'\n",
+            self.archive.display()
+        );
+        fs::write(data.join("postgresql.auto.conf"), settings).expect("write the target");
+        fs::rename(node.write_file("signal", ""), data.join("recovery.signal"))
+            .expect("create recovery.signal");
+        let arguments = format!(
+            "-p {} -k {} -c archive_mode={archive_mode} -c max_prepared_transactions=1",
+            node.pg_port,
+            node.directory().display()
+        );
+        let mut start = pg_ctl_command(node, "start");
+        let started = start.args(["-s", "-o", &arguments]).status();
+        assert!(started.expect("run pg_ctl").success());
+        await_query(
+            node,
+            "SELECT CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE true END",
+        );
+        node
+    }
+
+    /// Leaves PostgreSQL stopped. Returns the new timeline.
+    fn promote(&self, node: usize, archive_mode: &str, statements: &[&str]) -> u32 {
+        let node = self.recover(node, "promote", archive_mode);
+        for statement in statements {
+            node.sql(statement);
+        }
+        let timeline = timeline(node);
+        assert!(pg_ctl(node, "stop"));
+        timeline
+    }
+
+    fn start_leader(&mut self) {
+        self.cluster.nodes[0].start();
+        assert_eq!(self.cluster.await_primary(), 0);
+        insert_rows(&self.cluster.nodes[0], 11..=12);
+    }
+
+    fn rejoin(&mut self, reason: &str) {
+        self.cluster.nodes[1].start();
+        self.await_rejoined(reason);
+    }
+
+    /// Waits until the second member has reported this reason, and replays the leader's WAL.
+    fn await_rejoined(&self, reason: &str) {
+        let nodes = &self.cluster.nodes;
+        nodes[1].await_reason(0, reason);
+        insert_rows(&nodes[0], 13..=20);
+        await_query(&nodes[1], "SELECT max(id) = 20 FROM ledger");
+        assert_rows(&nodes[1], 1..=20);
+    }
+
+    /// Starts the agent of the second member, with every setting that allows a repair.
+    fn assert_protected(&mut self) {
+        let cluster = &mut self.cluster;
+        let policy = json!({"postgresql": {
+            "remove_data_directory_on_rewind_failure": true,
+            "remove_data_directory_on_diverged_timelines": true,
+        }});
+        configure(cluster, policy);
+        cluster.nodes[1].start();
+        eventually(PATIENCE, "the member key names pgherd reinit", || {
+            needs_reinit(cluster, 1).then_some(())
+        });
+        cluster.nodes[1].terminate();
+        let repairs = ["Rewinding", "ReplacingDiverged", "StartingAsSecondary"];
+        assert_no_reason(&cluster.nodes[1], 0, &repairs);
+    }
+}
+
+fn copy(from: &Path, to: &Path) {
+    let mut copy = command(Path::new("cp"), Path::new("/"));
+    let copied = copy.arg("-a").arg(from).arg(to).status();
+    assert!(copied.expect("run cp").success());
+}
+
+#[test]
+fn a_paused_standby_that_replays_past_the_fork_is_rewound() {
+    let mut restore = Restore::prepare();
+    restore.recover(1, "pause", "on");
+    restore.recover(0, "promote", "on");
+    restore.start_leader();
+    restore.rejoin("Rewinding");
+}
+
+#[test]
+fn a_standby_past_the_fork_is_rewound_although_it_receives_the_new_timeline() {
+    let mut restore = Restore::prepare();
+    assert!(pg_ctl(restore.recover(1, "pause", "on"), "stop"));
+    // The archive has the history file of the new timeline, but none of its segments.
+    let wal = restore
+        .recover(0, "promote", "off")
+        .data_dir()
+        .join("pg_wal");
+    copy(&wal.join("00000002.history"), &restore.archive);
+    restore.start_leader();
+    restore.cluster.nodes[0].sql("SELECT pg_switch_wal(); CREATE TABLE other ()");
+    restore.rejoin("Rewinding");
+}
+
+#[test]
+fn another_timeline_without_a_commit_is_rewound() {
+    let mut restore = Restore::prepare();
+    assert_eq!(restore.promote(1, "on", &[]), 2);
+    assert_eq!(restore.promote(0, "on", &[]), 3);
+    restore.start_leader();
+    restore.rejoin("Rewinding");
+}
+
+#[test]
+fn another_timeline_with_a_prepared_transaction_is_protected() {
+    let mut restore = Restore::prepare();
+    let prepare = "BEGIN; INSERT INTO ledger VALUES (-1); PREPARE TRANSACTION 'kept'";
+    assert_eq!(restore.promote(1, "on", &[prepare]), 2);
+    assert_eq!(restore.promote(0, "on", &[]), 3);
+    restore.start_leader();
+    restore.assert_protected();
+}
+
+#[test]
+fn a_timeline_with_the_same_id_and_without_a_commit_is_replaced() {
+    let mut restore = Restore::prepare();
+    assert_eq!(restore.promote(1, "off", &[]), 2);
+    assert_eq!(restore.promote(0, "off", &["CREATE TABLE other ()"]), 2);
+    restore.start_leader();
+    restore.rejoin("ReplacingDiverged");
+}
+
+#[test]
+fn a_timeline_with_the_same_id_and_a_commit_is_protected() {
+    let mut restore = Restore::prepare();
+    let insert = "INSERT INTO ledger VALUES (-1)";
+    assert_eq!(restore.promote(1, "off", &[insert]), 2);
+    assert_eq!(restore.promote(0, "off", &[]), 2);
+    restore.start_leader();
+    restore.assert_protected();
+    assert!(rows_while_down(&restore.cluster.nodes[1]).contains(&-1));
+}
+
+#[test]
+fn a_copy_of_the_promoted_server_is_not_mistaken_for_a_duplicate() {
+    let mut restore = Restore::prepare();
+    restore.promote(0, "off", &["CREATE TABLE other ()"]);
+    let nodes = &restore.cluster.nodes;
+    copy(&nodes[0].data_dir(), &nodes[1].data_dir());
+    restore.start_leader();
+    restore.rejoin("ComparingWal");
+    assert_no_reason(
+        &restore.cluster.nodes[1],
+        0,
+        &["Rewinding", "ReplacingDiverged"],
+    );
+}
+
+#[test]
+fn a_member_that_starts_before_the_leader_detects_the_same_id_before_it_streams() {
+    let mut restore = Restore::prepare();
+    restore.promote(0, "off", &["CREATE TABLE other ()"]);
+    restore.promote(1, "off", &[]);
+    let second = &mut restore.cluster.nodes[1];
+    second.add_section("tags: {nofailover: true}");
+    second.start();
+    await_query(second, "SELECT pg_is_in_recovery()");
+    restore.start_leader();
+    restore.await_rejoined("ReplacingDiverged");
+}
