@@ -1,6 +1,7 @@
 """`status`, `doctor` and `explain` on a cluster that only Patroni runs."""
 
 import json
+import re
 import shutil
 import urllib.request
 
@@ -49,7 +50,6 @@ def problems(cluster):
 def snapshot(cluster):
     def files(node):
         paths = [path for path in node.home.rglob("*") if not CHANGING & set(path.relative_to(node.home).parts)]
-        # PostgreSQL touches its socket, and replaces files in its directories.
         return {path: path.read_bytes() if path.is_file() else None for path in paths}
 
     def member_key(node):
@@ -58,7 +58,7 @@ def snapshot(cluster):
     with urllib.request.urlopen(f"http://{cluster.etcd.endpoints}/metrics", timeout=10) as response:
         metrics = response.read().decode().splitlines()
     # An idle Patroni only renews its lease and publishes positions, so these also count rejected writes.
-    writes = [line for line in metrics if line.startswith("grpc_server_started_total") and any(f'"{it}"' in line for it in ("Txn", "DeleteRange", "LeaseGrant"))]
+    writes = [line for line in metrics if re.match('grpc_server_started_total{grpc_method="(Txn|DeleteRange|LeaseGrant)"', line)]
     assert len(writes) == 3
     names = cluster.etcd.keys(cluster.key_path(""))
     keys = {name: cluster.etcd.get(name) for name in names if not name.endswith("/status") and "/members/" not in name}
