@@ -148,6 +148,12 @@ def assess(server: Server) -> None:
     assert processes(server, INSTANCE) == before
 
 
+def findings(server: Server) -> set[str]:
+    """The checks of `doctor` that report a problem or give advice."""
+    report = json.loads(server.run(f"{PGHERD} doctor --format json").output)
+    return {finding["check"] for finding in report["problems"] + report["advice"]}
+
+
 def test_migration_reboot_clone_and_rollback_under_writes(reader: Reader, new_server: NewServer) -> None:
     dsn = start_debian_cluster(reader)
     pg1, pg2, pg3 = servers = list(reader.servers.values())
@@ -245,6 +251,7 @@ def test_a_unit_that_a_deployment_tool_has_written(server: Server) -> None:
     assert agent(server, "patroni") == "pgherd"
     expected = {"TimeoutStopUSec": "infinity", "OOMPolicy": "continue", "LimitNOFILE": "4000", "UnitFileState": "enabled"}
     assert {name: unit_property(server, "patroni", name) for name in expected} == expected
+    assert not findings(server) & {"agent", "configuration", "duplicate_agent", "unit"}
 
     crashed, started_at = processes(server, "patroni")
     server.check(f"kill -KILL {crashed}")
@@ -255,7 +262,9 @@ def test_a_unit_that_a_deployment_tool_has_written(server: Server) -> None:
 
     server.check("sed 's/:8008/:8018/' /etc/patroni/patroni.yml >/etc/pgherd/pgherd.yml; systemctl start --no-block pgherd")
     wait_until("the second agent is refused", lambda: "another agent works on this data directory" in server.check("journalctl --unit=pgherd"))
-    server.check("systemctl stop pgherd; apt-get install -y needrestart; cp /usr/bin/pgherd /usr/bin/new; mv /usr/bin/new /usr/bin/pgherd")
+    server.check("systemctl stop pgherd; systemctl enable pgherd")
+    assert "duplicate_agent" in findings(server)
+    server.check("systemctl disable pgherd; apt-get install -y needrestart; cp /usr/bin/pgherd /usr/bin/new; mv /usr/bin/new /usr/bin/pgherd")
     assert "patroni.service" in server.check("needrestart -l -r a").partition("deferred")[2]
     assert processes(server, "patroni") == before
 
