@@ -32,6 +32,7 @@ fn an_unknown_status_is_critical() {
 #[test]
 fn a_read_over_plain_http_has_no_password_unless_a_proxy_demands_it() {
     let stage = Stage::new(&["a"]);
+    stage.member("a", json!({"role": "primary", "pgherd": "1.1.0"}));
     let member = &stage.members["a"];
     let (without, with) = ("GET /summary", "GET /summary Basic cjpz");
     for (status, expected) in [(200, &[without][..]), (401, &[without, with])] {
