@@ -209,6 +209,24 @@ fn a_timeline_with_the_same_id_and_a_commit_is_protected() {
 }
 
 #[test]
+fn a_timeline_with_the_same_id_is_protected_after_the_leader_has_removed_its_wal() {
+    let mut restore = Restore::prepare();
+    restore.promote(1, "off", &["INSERT INTO ledger VALUES (-1)"]);
+    restore.promote(0, "off", &[]);
+    restore.start_leader();
+    let leader = &restore.cluster.nodes[0];
+    let oldest = "SELECT min(substr(name, 9)) FROM pg_ls_waldir() WHERE length(name) = 24";
+    let current = leader.sql("SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 9)");
+    eventually(PATIENCE, "the leader has removed its first segment", || {
+        leader.sql("SELECT pg_logical_emit_message(false, '', 'x'), pg_switch_wal()");
+        leader.sql("CHECKPOINT");
+        (leader.sql(oldest) > current).then_some(())
+    });
+    restore.assert_protected();
+    assert!(rows_while_down(&restore.cluster.nodes[1]).contains(&-1));
+}
+
+#[test]
 fn a_copy_of_the_promoted_server_is_not_mistaken_for_a_duplicate() {
     let mut restore = Restore::prepare();
     restore.promote(0, "off", &["CREATE TABLE other ()"]);

@@ -96,9 +96,11 @@ async fn run(
         Operation::CompareWal {
             from,
             control: data,
+            is_suspect,
             ..
         } => {
-            return compare_wal(server, from, data, control).map(OperationEnd::Compared);
+            let compared = compare_wal(server, from, data, *is_suspect, control);
+            return compared.map(OperationEnd::Compared);
         }
         Operation::StartPrimary => start_primary(server, control),
         Operation::StartReplica { upstream } => start_replica(server, upstream.as_ref(), control),

@@ -60,6 +60,9 @@ pub enum Operation {
         from: Upstream,
         leader_timeline: Timeline,
         control: Box<ControlData>,
+        /// The data directory was a primary on a timeline on which this member was never the leader.
+        /// That timeline is then taken for a duplicate, unless the WAL shows that it is not.
+        is_suspect: bool,
     },
     /// Start as the primary on the current timeline, after a crash or a bootstrap. Requires the
     /// leader lock.
@@ -173,12 +176,13 @@ impl Operation {
     }
 }
 
-/// The result of [`Operation::CompareWal`]. A field is true only if that is proven.
+/// The result of [`Operation::CompareWal`].
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 pub struct WalComparison {
-    /// A timeline ID denotes different WAL on the two servers, which pg_rewind cannot detect.
+    /// A timeline ID denotes different WAL on the two servers, which pg_rewind cannot detect, or a
+    /// suspect timeline could not be compared.
     pub has_duplicate_id: bool,
-    /// There is WAL that the leader lacks, and it has no commit and no prepared transaction.
+    /// There is WAL that the leader may lack, and it provably has no commit and no prepared transaction.
     pub is_disposable: bool,
 }
 

@@ -142,8 +142,33 @@ pub fn comparison_with(view: &View, leader: &Member) -> Option<Operation> {
     Some(Operation::CompareWal {
         from: leader.upstream()?,
         leader_timeline: leader.doc.timeline?,
+        is_suspect: origin(view, leader) == Origin::Suspect,
         control: Box::new(control),
     })
+}
+
+/// What the history shows about the promotion that began the local timeline.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    /// This member made it as the leader, or has replicated the timeline from a leader.
+    Recorded,
+    /// The data directory was a primary, but the history names another leader or none.
+    Suspect,
+    /// The row has been pruned, or names no leader for a standby's timeline.
+    Unknown,
+}
+
+pub fn origin(view: &View, leader: &Member) -> Origin {
+    let ours = view.control().map_or(Timeline(1), |it| it.wal_timeline());
+    let rows = view.cluster.get().and_then(|it| it.history_of(leader));
+    let parent = rows.and_then(|rows| rows.iter().rfind(|row| row.timeline < ours));
+    let was_primary = view.lineage.written() == Some(ours);
+    match parent.map(|row| row.new_leader.as_deref()) {
+        _ if ours == Timeline(1) => Origin::Recorded,
+        Some(Some(name)) if !was_primary || name == view.me.name.as_str() => Origin::Recorded,
+        Some(_) if was_primary => Origin::Suspect,
+        _ => Origin::Unknown,
+    }
 }
 
 /// The result of that operation, if it has run.
@@ -159,8 +184,8 @@ fn duplicate_timeline(view: &View, leader: &Member) -> Option<Diverged> {
         leader_timeline: leader.doc.timeline?,
         end: None,
         text: format!(
-            "diverged: this node on timeline {timeline} and the leader {} have different WAL under \
-             the same timeline ID",
+            "diverged: the WAL of this node on timeline {timeline} is not known to be that of the \
+             leader {}, which has a timeline with the same ID",
             leader.name
         ),
         remark: None,

@@ -5,11 +5,13 @@
 //!   another one. This must be known before the server streams, which overwrites its last segment.
 
 use crate::lineage::Lineage;
-use crate::lineage::divergence::{comparison, comparison_with, is_covered_by_policy};
+use crate::lineage::divergence::{
+    Origin, comparison, comparison_with, is_covered_by_policy, origin,
+};
 use crate::steps::start_unless_failing;
 use crate::verdict::Verdict;
 use crate::{Reason, View};
-use pgherd_types::{Cluster, Instant, Member, Timeline};
+use pgherd_types::{Cluster, Instant, Member};
 
 /// Starts the comparison or waits for the leader's promotion, unless the result is known or not
 /// needed. `lineage` is the classification of the local data directory.
@@ -21,18 +23,21 @@ pub fn if_needed(
     now: Instant,
 ) -> Option<Verdict> {
     let ours = view.control()?.wal_timeline();
+    let origin = origin(view, leader);
+    let operation = comparison_with(view, leader);
+    let has_given_up = (operation.as_ref()).is_some_and(|it| view.lineage.has_given_up(it));
+    // Without a result, a suspect may follow the leader, but no policy may discard its data.
+    let needs_result = origin == Origin::Suspect && matches!(lineage, Lineage::Diverged(_));
     if view.settings.standby_cluster.is_some()
         || view.rollback().is_some()
         || comparison(view, leader).is_some()
+        || (has_given_up && !needs_result)
     {
         return None;
     }
     let rows = cluster.history_of(leader).unwrap_or_default();
-    let parent = rows.iter().rfind(|row| row.timeline < ours);
-    let promoted = parent.and_then(|row| row.new_leader.as_deref());
     let was_primary = view.lineage.written() == Some(ours);
-    let is_recorded = ours == Timeline(1)
-        || promoted.is_some_and(|name| !was_primary || name == view.me.name.as_str());
+    let is_recorded = origin == Origin::Recorded;
     let reason = Reason::ComparingWal {
         leader: leader.name.clone(),
     };
@@ -48,7 +53,7 @@ pub fn if_needed(
         }
         _ => was_primary && !is_recorded,
     };
-    let operation = comparison_with(view, leader).filter(|_| is_needed)?;
+    let operation = operation.filter(|_| is_needed)?;
     Some(start_unless_failing(view, now, operation, reason))
 }
 

@@ -6,7 +6,7 @@ use pgherd_types::{
     Error, Instant, Lsn, Operation, OperationEnd, PostgresState, Timeline, WalComparison,
 };
 
-/// After this many failed comparisons of the WAL, the history alone decides.
+/// After this many failed comparisons of the WAL, the history alone may decide.
 const COMPARISONS_MAX: u32 = 3;
 
 /// The local WAL has diverged from the leader's history.
@@ -46,8 +46,8 @@ pub struct LineageMemory {
     skipped: Option<Timeline>,
     abandoned: Vec<Timeline>,
     written: Option<Timeline>,
-    /// The last [`Operation::CompareWal`], and its result.
-    compared: Option<(Operation, WalComparison)>,
+    /// The last [`Operation::CompareWal`], and its result unless it keeps failing.
+    compared: Option<(Operation, Option<WalComparison>)>,
 }
 
 impl LineageMemory {
@@ -127,18 +127,24 @@ impl LineageMemory {
     /// The result of exactly this comparison.
     pub fn comparison(&self, wanted: &Operation) -> Option<WalComparison> {
         let (operation, result) = self.compared.as_ref()?;
-        (operation == wanted).then_some(*result)
+        result.filter(|_| operation == wanted)
+    }
+
+    pub fn has_given_up(&self, wanted: &Operation) -> bool {
+        matches!(&self.compared, Some((operation, None)) if operation == wanted)
     }
 
     pub fn comparison_ended(&mut self, operation: &Operation, end: &OperationEnd, failures: u32) {
         let result = match end {
-            OperationEnd::Compared(result) => *result,
+            OperationEnd::Compared(result) => Some(*result),
             _ if failures < COMPARISONS_MAX => return,
             // A failure does not refute an earlier proof of a duplicate ID.
-            _ => WalComparison {
-                has_duplicate_id: (self.compared.as_ref()).is_some_and(|it| it.1.has_duplicate_id),
-                is_disposable: false,
-            },
+            _ => (self.compared.as_ref())
+                .and_then(|(_, earlier)| earlier.filter(|it| it.has_duplicate_id))
+                .map(|earlier| WalComparison {
+                    is_disposable: false,
+                    ..earlier
+                }),
         };
         self.compared = Some((operation.clone(), result));
     }

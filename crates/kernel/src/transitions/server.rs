@@ -34,7 +34,10 @@ impl View {
         if matches!(state.server, Server::Running(_) | Server::Stopped) {
             self.lineage.verify_skipped(self.server.commits_wait());
         }
-        self.lineage.server_observed(&state);
+        // A copy looks like a primary until its operation has made it a standby.
+        if self.operation.is_none() {
+            self.lineage.server_observed(&state);
+        }
         self.service.observed(&state);
         self.crash_recovery.observed(&state);
         match state.serving() {

@@ -9,7 +9,7 @@ use crate::data_dir::wal::wal_files::{WalFiles, field};
 use crate::data_dir::wal::wal_reader::{RECORD_HEADER, WalReader};
 use crate::observe::rewind_source::Source;
 use crate::process::control::OperationControl;
-use crate::process::error::{Outcome, Tried};
+use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
 use pgherd_types::{ControlData, HistoryRow, Lsn, Timeline, Upstream, WalComparison, bail};
 use ring::digest::{SHA256, digest};
@@ -21,6 +21,8 @@ use std::time::Duration;
 /// This much WAL is compared at each end of a common timeline.
 const SAMPLE_BYTES: u64 = 1 << 20;
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(20);
+const SOURCE_HINT: &str = "let the rewind role or the superuser connect to the leader, or run \
+    pgherd reinit if this member has no data that you need";
 /// The offset of a segment's own position in its header.
 const POSITION_AT: u64 = 8;
 /// `RM_XACT_ID`, and its records whose loss a client could notice: commit, prepare, commit prepared
@@ -53,10 +55,14 @@ pub fn compare_wal(
     server: &Postgres,
     from: &Upstream,
     data: &ControlData,
+    is_suspect: bool,
     control: &OperationControl,
 ) -> Outcome<WalComparison> {
     let source = Source::new(server, from)?;
-    let leader = source.checked_state(data.system_id, control)?;
+    let leader = match source.checked_state(data.system_id, control) {
+        Err(OperationError::Failed(cause)) => return Err(cause.or_hint(SOURCE_HINT).into()),
+        other => other?,
+    };
     let (timeline, end) = standby_wal_end_without_position(&server.options, data)?;
     let history = timeline_files::history(&server.options.data_dir, timeline);
     let comparison = Comparison {
@@ -69,7 +75,9 @@ pub fn compare_wal(
         theirs: spans(&leader.history, Timeline(leader.timeline()), leader.flushed),
     };
     let (ours, theirs) = (&comparison.ours, &comparison.theirs);
-    let last = comparison.last_common()?;
+    // A base backup has the control file of a primary, but has written no WAL of its own.
+    let is_backup = server.options.data_dir.join("backup_label").exists();
+    let last = comparison.last_common(is_suspect && !is_backup)?;
     let fork = ours[last].end.min(theirs[last].end);
     let is_reused = |own: &Span| theirs.iter().any(|it| it.timeline == own.timeline);
     let exceeds_leader = last + 1 == theirs.len() && fork < ours[last].end;
@@ -82,8 +90,9 @@ pub fn compare_wal(
 }
 
 impl Comparison<'_> {
-    /// The index of the last timeline that both servers have, in `ours` and in `theirs`.
-    fn last_common(&self) -> Outcome<usize> {
+    /// The index of the last timeline that both servers have, in `ours` and in `theirs`. Without WAL
+    /// to compare, the history decides, except for the own timeline of a suspect.
+    fn last_common(&self, is_suspect: bool) -> Outcome<usize> {
         let pairs = self.ours.iter().zip(&self.theirs);
         let common = pairs.take_while(|(a, b)| (a.timeline, a.begin) == (b.timeline, b.begin));
         let common: Vec<_> = common.collect();
@@ -92,26 +101,27 @@ impl Comparison<'_> {
         }
         // The first timeline is that of initdb, which the system identifier makes unique.
         for (index, (ours, theirs)) in common.into_iter().enumerate().skip(1).rev() {
-            if !self.differs(ours.begin..ours.end.min(theirs.end))? {
+            let is_presumed_equal = !is_suspect || ours.timeline != self.timeline;
+            let is_equal = self.is_equal(ours.begin..ours.end.min(theirs.end))?;
+            if is_equal.unwrap_or(is_presumed_equal) {
                 return Ok(index);
             }
         }
         Ok(0)
     }
 
-    /// WAL that either server has removed is assumed to be equal.
-    fn differs(&self, wal: Range<Lsn>) -> Outcome<bool> {
+    /// `None` if one of the servers has removed each sample.
+    fn is_equal(&self, wal: Range<Lsn>) -> Outcome<Option<bool>> {
         let last = Lsn(wal.end.0.saturating_sub(1));
         let last_segment = self.files.begin_of(self.files.number_at(last));
         let tail = last_segment.max(Lsn(wal.end.0.saturating_sub(SAMPLE_BYTES)));
+        let mut results = Vec::new();
         for from in [wal.start, tail.max(wal.start)] {
-            if let Some(sample) = self.sample(from..wal.end)
-                && self.sample_differs(sample)?
-            {
-                return Ok(true);
+            if let Some(sample) = self.sample(from..wal.end) {
+                results.extend(self.is_sample_equal(sample)?);
             }
         }
-        Ok(false)
+        Ok(results.into_iter().min())
     }
 
     /// The first valid WAL in this range, within one segment. The padding after a segment switch is
@@ -134,7 +144,8 @@ impl Comparison<'_> {
         Some(first.start..end.min(limit))
     }
 
-    fn sample_differs(&self, sample: Range<Lsn>) -> Outcome<bool> {
+    /// `None` if the leader has removed this WAL.
+    fn is_sample_equal(&self, sample: Range<Lsn>) -> Outcome<Option<bool>> {
         let number = self.files.number_at(sample.start);
         // The first segment of a timeline begins with a copy of its parent's WAL.
         let name = |spans: &[Span]| {
@@ -159,7 +170,7 @@ impl Comparison<'_> {
         let output = self.source.psql(&query, SAMPLE_TIMEOUT, self.control)?;
         let theirs = output.lines().find_map(|it| it.strip_prefix("digest|"));
         let ours = hex(digest(&SHA256, &bytes).as_ref());
-        Ok(theirs.is_some_and(|theirs| !theirs.is_empty() && theirs != ours))
+        Ok(theirs.filter(|it| !it.is_empty()).map(|it| it == ours))
     }
 
     /// False as well if part of the range is missing or damaged.

@@ -104,9 +104,19 @@ fn a_former_primary_that_runs_as_a_standby_is_compared_before_it_streams() {
 }
 
 #[test]
-fn after_three_failed_comparisons_the_history_decides() {
-    for (timeline, reason) in [(2, "StartingAsSecondary"), (3, "Diverged")] {
-        let (mut view, mut now) = former_primary(timeline, 1500).build();
+fn without_a_comparison_a_suspect_may_follow_the_leader_but_is_not_discarded() {
+    for (end, is_pruned, reason) in [
+        (1500, false, "StartingAsSecondary"),
+        (3000, false, "ComparingWal"),
+        (3000, true, "Rewinding"),
+    ] {
+        let case = with_policy(former_primary(2, end), Some(true), true).with_cluster(|c| {
+            c.history
+                .as_mut()
+                .unwrap()
+                .retain(|it| !is_pruned || it.timeline.0 > 1)
+        });
+        let (mut view, mut now) = case.build();
         for _ in 0..3 {
             let decision = crate::decide(&view, now);
             assert_eq!(decision.reason.id(), "ComparingWal");
@@ -114,8 +124,8 @@ fn after_three_failed_comparisons_the_history_decides() {
             let id = view.operation.as_ref().unwrap().id;
             let end = OperationEnd::Failed("connection refused".into());
             view.apply(Observation::OperationFinished { id, end }, now);
-            now.mono = now.mono + Duration::from_secs(2);
+            now.mono = now.mono + Duration::from_secs(4);
         }
-        assert_eq!(crate::decide(&view, now).reason.id(), reason);
+        assert_eq!(crate::decide(&view, now).reason.id(), reason, "{end}");
     }
 }
