@@ -1,6 +1,7 @@
 //! Edits to the dynamic configuration: assignments such as `ttl=20`, merging, and diffs. No I/O.
 
 use super::colour::{Colour, Palette};
+use pgherd_dynamic_config::is_set;
 use pgherd_node_config::yaml_text;
 use pgherd_types::{Result, bail};
 use serde_json::{Map, Value};
@@ -68,13 +69,14 @@ fn set(config: &mut Map<String, Value>, path: &[String], value: &Value) -> Resul
         }
         return Ok(());
     }
-    if value.is_null() && !config.contains_key(name) {
-        return Ok(());
+    // An empty section in a YAML template is stored as null.
+    if !config.get(name).is_some_and(is_set) {
+        if value.is_null() {
+            return Ok(());
+        }
+        config.insert(name.clone(), Map::new().into());
     }
-    let Value::Object(inner) = config
-        .entry(name.clone())
-        .or_insert_with(|| Map::new().into())
-    else {
+    let Some(Value::Object(inner)) = config.get_mut(name) else {
         return Err(name.clone().into());
     };
     set(inner, rest, value)?;
@@ -145,6 +147,17 @@ mod tests {
             Setting::parse(text)?.apply(map)?;
         }
         Ok(config)
+    }
+
+    #[test]
+    fn an_unset_section_is_replaced() {
+        for unset in [Value::Null, "".into()] {
+            let config = json!({"postgresql": {"parameters": unset}});
+            let expected = json!({"postgresql": {"parameters": {"jit": 0}}});
+            let set = |text| changed(config.clone(), &[text]);
+            assert_eq!(set("postgresql.parameters.jit=0"), Ok(expected));
+            assert_eq!(set("postgresql.parameters.jit=null"), Ok(config.clone()));
+        }
     }
 
     #[test]
