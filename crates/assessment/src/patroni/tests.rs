@@ -138,6 +138,18 @@ fn a_replica_of_an_old_patroni_streams_if_its_upstream_lists_it() {
 }
 
 #[test]
+fn a_synchronous_standby_without_its_agent_still_has_the_commits() {
+    let (mut read, mut primary) = (synchronous(), primary_at(POSITION));
+    let probe = Probe::Unreachable("connection refused".into());
+    read.survey.insert("pg2".into(), probe);
+    assert_eq!(read.summary().data_loss.answer, Answer::Yes);
+
+    primary["replication"] = json!([{"application_name": "pg2", "state": "streaming"}]);
+    respond(&mut read, "pg1", primary);
+    assert_eq!(read.summary().data_loss.answer, Answer::Unknown);
+}
+
+#[test]
 fn sql_shows_local_commits_and_differing_parameters() {
     let mut read = synchronous();
     let level = "off".to_owned();

@@ -52,6 +52,13 @@ fn of_replication(observed: &Observed, local_commits: &[LocalCommits]) -> Verdic
     if let Some(doubt) = doubt(observed, &survivors).filter(|_| is_complete) {
         return Verdict::new(Level::Warning, Answer::Unknown, doubt);
     }
+    if let Some(standby) = streams_without_agent(observed).filter(|_| !is_complete) {
+        let text = format!(
+            "the synchronous standby {standby} is streaming, but cannot be promoted while its agent \
+             does not respond"
+        );
+        return Verdict::new(Level::Warning, Answer::Unknown, text);
+    }
     let listed = names(survivors).join(", ");
     match observed.serving_leader() {
         Some(_) if is_complete => safe(&format!("commits are replicated synchronously ({listed})")),
@@ -77,6 +84,14 @@ fn of_replication(observed: &Observed, local_commits: &[LocalCommits]) -> Verdic
              recovery of the store can lose data",
         ),
     }
+}
+
+fn streams_without_agent<'a>(observed: &'a Observed) -> Option<&'a str> {
+    let (key, _) = observed.sync_key().zip(observed.serving_leader())?;
+    let standby = observed.standbys().find(|it| {
+        it.is_unreachable() && it.has_walsender && key.standbys.contains(&(&it.key.name).into())
+    });
+    standby.map(ObservedMember::name)
 }
 
 /// Why the keys may no longer describe these members.
