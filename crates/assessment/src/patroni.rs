@@ -106,7 +106,12 @@ impl Observations {
         } = prediction::losses(&self.status(), &self.survey, None);
         let barred = members(&self.cluster).filter_map(|it| Some((it.name.clone(), self.bar(it)?)));
         let members = barred.chain(lost).collect();
-        prediction::without_leader(&kernel, &Losses { site, members }, self.now)
+        let mut election = prediction::without_leader(&kernel, &Losses { site, members }, self.now);
+        // The positions are from different moments, so any eligible member may have the most WAL.
+        for member in &mut election.members {
+            member.could_lead |= member.outranked.is_some();
+        }
+        election
     }
 
     /// What keeps a Patroni member out of an election, but is not in its key. Patroni applies the

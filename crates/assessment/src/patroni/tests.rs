@@ -95,6 +95,17 @@ fn outdated_member_keys_of_a_busy_cluster_are_not_lag() {
 }
 
 #[test]
+fn a_replica_that_has_responded_earlier_remains_a_candidate() {
+    let mut read = healthy();
+    let mut third = read.cluster.members[&"pg2".into()].clone();
+    third.name = "pg3".into();
+    read.cluster.members.insert("pg3".into(), third);
+    respond(&mut read, "pg3", replica_at(POSITION + 1000));
+    let text = read.summary().failover.text.to_string();
+    assert_eq!(text, "pg2 or pg3 can take over");
+}
+
+#[test]
 fn the_obstacles_of_patronis_election_prevent_a_failover() {
     let changes: [fn(&mut Observations); 5] = [
         |read| read.cluster.status.optime = Lsn(1 << 30),
