@@ -22,7 +22,7 @@ struct ServerItem {
 const BACKUPS: ServerItem = ServerItem {
     check: "backups",
     query: "SELECT 1 WHERE current_setting('archive_mode') = 'off' \
-        OR current_setting('archive_command') ~ '^(|:|(/usr)?(/bin/)?true)$' \
+        OR current_setting('archive_command') ~ '^(|:|cd [.]|exit 0|(/usr)?(/bin/)?true)$' \
             AND COALESCE(current_setting('archive_library', true), '') = ''",
     message: "no backups are configured, and WAL is not archived",
     remedy: "add a backup section on all members, and test a restore with `pgherd backup verify`",
