@@ -151,6 +151,8 @@ impl Report {
 }
 
 struct Node<'a> {
+    /// The configuration file.
+    file: &'a Path,
     settings: &'a NodeSettings,
     options: PostgresOptions,
     postgres_running: bool,
@@ -171,6 +173,7 @@ pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report)
     let wrong_user = user::check(&options.data_dir);
     let api = members::Api::new(settings);
     let mut node = Node {
+        file: path,
         settings,
         runs_patroni: agent::is_patroni(settings, &api).await,
         postgres_running: find_postmaster(&options.data_dir).is_some(),
@@ -217,7 +220,7 @@ pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report)
     report.add("backups", backup::check_version(&node.options));
     checklist::check_host(&node, report);
     units::check(path, settings, report);
-    machine::check_requirements(path, &node, cluster, report);
+    machine::check_requirements(&node, cluster, report);
     if !node.runs_patroni {
         agent::check(&node, &api, cluster, report).await;
     }

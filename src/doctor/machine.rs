@@ -10,7 +10,6 @@ use pgherd_types::{Cluster, FenceOrder, Severity, err};
 use pgherd_watchdog::{Watchdog, Wish};
 use std::io::ErrorKind;
 use std::net::TcpListener;
-use std::path::Path;
 
 pub fn check(node: &Node) -> Vec<Diagnosis> {
     [
@@ -26,14 +25,9 @@ pub fn check(node: &Node) -> Vec<Diagnosis> {
 
 /// Reports what the configuration needs and this host lacks. It works for any user, and on a host
 /// where Patroni runs.
-pub fn check_requirements(
-    path: &Path,
-    node: &Node,
-    cluster: Option<&Cluster>,
-    report: &mut Report,
-) {
+pub fn check_requirements(node: &Node, cluster: Option<&Cluster>, report: &mut Report) {
     let stored = cluster.and_then(|it| DynamicConfig::first(&it.config.as_ref()?.text).ok());
-    let search_path = host_agents::search_path_for(path);
+    let search_path = host_agents::search_path_for(node.file);
     for Finding { kind, error, .. } in
         missing_requirements(&node.options, stored.as_ref(), Some(&search_path))
     {

@@ -14,6 +14,9 @@ const CHECK: &str = "migration";
 /// As `server_version_num`.
 const SERVER_VERSION_MIN: u64 = 120_000;
 
+/// The programs of Patroni's package that `pgherd-patroni` does not replace.
+const REMOVED_PROGRAMS: [&str; 3] = ["patroni_aws", "patroni_barman", "patroni_wale_restore"];
+
 /// The estimated failover times in seconds. Each is null if the cluster could not fail over.
 #[derive(Debug, Serialize)]
 pub struct FailoverSeconds {
@@ -26,6 +29,7 @@ pub struct FailoverSeconds {
 pub fn check(node: &Node, read: &Observations, summary: &Summary, report: &mut Report) {
     report.add(CHECK, old_servers(read));
     check_dynamic_config(read, report);
+    report.add(CHECK, removed_programs(node, read));
     let forecast = read.forecast(node.settings.dcs.capabilities().takeover);
     let seconds = |time: &Option<FailoverTime>| time.as_ref().map(|it| it.seconds);
     report.failover_seconds = Some(FailoverSeconds {
@@ -64,6 +68,21 @@ fn old_servers(read: &Observations) -> Vec<Diagnosis> {
         })
     };
     read.cluster.members.keys().filter_map(problem).collect()
+}
+
+/// They still exist, so the check of missing programs does not find them.
+fn removed_programs(node: &Node, read: &Observations) -> Vec<Diagnosis> {
+    let local = pgherd_node_config::merged(Some(node.file), []).unwrap_or_default();
+    let stored = read.cluster.config.as_ref().map_or("", |it| &it.text);
+    let text = format!("{} {} {stored}", local["postgresql"], local["bootstrap"]);
+    let used = REMOVED_PROGRAMS.into_iter().filter(|it| text.contains(it));
+    let problem = |program| {
+        Diagnosis::new(
+            format!("the configuration uses {program}, which is removed with Patroni's package"),
+            "replace the callback or the method before the migration",
+        )
+    };
+    used.map(problem).collect()
 }
 
 fn check_dynamic_config(read: &Observations, report: &mut Report) {

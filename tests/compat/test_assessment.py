@@ -110,8 +110,9 @@ def test_differing_hosts_and_endangered_slots_are_reported(cluster):
     assert problems(cluster) == {("primary_host_unfit", "n1"), ("host_unfit", "n2")}
     primary.query("DROP FUNCTION next_id")
 
-    cluster.edit_config("patronictl", "-s", "postgresql.before_stop=/no/such/script")
+    cluster.edit_config("patronictl", "-s", "postgresql.before_stop=/missing/patroni_aws")
     assert problems(cluster) == {("script_unusable", "n1")}
+    assert {problem["check"] for problem in document(cluster, "doctor")["problems"]} == {"host", "migration"}
     cluster.edit_config("patronictl", "-s", "postgresql.before_stop=null")
 
     primary.query("SELECT pg_create_physical_replication_slot('archiver')")
