@@ -137,10 +137,26 @@ impl Observations {
             prediction: Some(election),
             site_election: None,
             store: None,
-            departures: &Departures::new(),
+            departures: &self.departures(),
             phase_age: None,
             now: self.now.mono,
         })
+    }
+
+    /// From version 4 on, Patroni lists the slots of absent members for `member_slots_ttl`. It records
+    /// neither their names nor the times.
+    fn departures(&self) -> Departures {
+        let is_present = |slot: &&String| {
+            let mut members = self.cluster.members.values();
+            members.any(|it| it.slot_name() == **slot)
+        };
+        let absent = self
+            .cluster
+            .status
+            .retain_slots
+            .iter()
+            .filter(|it| !is_present(it));
+        absent.map(|slot| (slot.clone(), String::new())).collect()
     }
 
     fn status(&self) -> NodeStatus {

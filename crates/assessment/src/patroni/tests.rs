@@ -161,6 +161,13 @@ fn a_synchronous_standby_without_its_agent_still_has_the_commits() {
 }
 
 #[test]
+fn a_member_whose_key_has_expired_is_reported_while_its_slot_is_retained() {
+    let mut read = healthy();
+    read.cluster.status.retain_slots = ["pg1", "pg2", "pg3"].map(Into::into).into();
+    assert_eq!(problems(&read.summary()), [("member_departed", "pg3")]);
+}
+
+#[test]
 fn sql_shows_local_commits_and_differing_parameters() {
     let mut read = synchronous();
     let level = "off".to_owned();
