@@ -53,15 +53,19 @@ pub async fn check(
             Ok(summary) if summary.failover.answer == Answer::Unknown => {
                 cause = summary.failover.text
             }
-            Ok(summary) => return check_summary(&summary, report),
+            Ok(summary) => {
+                let remedy = "see `pgherd explain --if leader-lost`";
+                return check_summary(&summary, remedy, report);
+            }
             Err(error) => cause = err!("{}", member.name, source = error),
         }
     }
     report.skip("failover", cause);
 }
 
-pub fn check_summary(summary: &Summary, report: &mut Report) {
-    report.add("failover", obstacle(summary));
+/// `remedy` applies if the cluster cannot fail over, and the summary has no hint.
+pub fn check_summary(summary: &Summary, remedy: &str, report: &mut Report) {
+    report.add("failover", obstacle(summary, remedy));
     check_sites(summary, report);
     advise(summary, report);
     check_local_commits(summary, report);
@@ -116,7 +120,7 @@ fn check_local_commits(summary: &Summary, report: &mut Report) {
     }
 }
 
-fn obstacle(summary: &Summary) -> Option<Diagnosis> {
+fn obstacle(summary: &Summary, remedy: &str) -> Option<Diagnosis> {
     let Verdict {
         level,
         answer,
@@ -126,6 +130,5 @@ fn obstacle(summary: &Summary) -> Option<Diagnosis> {
         "no member could take over if the leader failed now",
         source = text
     );
-    (*answer == Answer::No && *level != Level::Ok)
-        .then(|| Diagnosis::from_hinted(&message, "see `pgherd explain --if leader-lost`"))
+    (*answer == Answer::No && *level != Level::Ok).then(|| Diagnosis::from_hinted(&message, remedy))
 }

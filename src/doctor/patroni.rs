@@ -50,7 +50,8 @@ pub async fn check(node: &Node<'_>, api: &Api, cluster: &Cluster, report: &mut R
         "members",
         problems.map(|it| Diagnosis::from_hinted(&it.text, remedy)),
     );
-    failover::check_summary(&summary, report);
+    let remedy = "remove the obstacle of at least one replica, or add a replica";
+    failover::check_summary(&summary, remedy, report);
     note_answers(&summary, report);
     migration::check(node, &observations, &summary, report);
 }

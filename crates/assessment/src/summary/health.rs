@@ -231,9 +231,10 @@ fn blocked_commits(observed: &Observed) -> Option<Problem> {
     let hint = match names(observed.standbys().filter(|member| member.is_operational())) {
         running if running.is_empty() => "start a standby".to_owned(),
         running => format!(
-            "check the link from {} to {}, and see pgherd explain",
+            "check the link from {} to {}, and see {}",
             leader.name(),
-            running.join(", ")
+            running.join(", "),
+            leader.diagnostics()
         ),
     };
     let text = err!("commits are blocked: {cause}", hint = "{hint}");

@@ -17,8 +17,8 @@ pub fn find(observed: &Observed, failover: &Verdict) -> Option<NoPrimary> {
     let remedy = if settings.pause {
         format!("no member is promoted in maintenance mode, so {PROCEDURE}")
     } else if let Some(leader) = observed.leader().filter(|it| it.reported().is_some()) {
-        let name = leader.name();
-        format!("pgherd explain shows what {name} is waiting for; if the outage lasts, {PROCEDURE}")
+        let (name, source) = (leader.name(), leader.diagnostics());
+        format!("{source} shows what {name} is waiting for; if the outage lasts, {PROCEDURE}")
     } else if failover.answer == Answer::Yes {
         format!("wait for the automatic failover; if it does not complete, {PROCEDURE}")
     } else {

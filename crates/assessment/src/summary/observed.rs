@@ -151,6 +151,14 @@ impl<'a> ObservedMember<'a> {
         self.reported()?.pgherd.get()
     }
 
+    /// Where an operator finds the reason for the member's action.
+    pub fn diagnostics(&self) -> &'static str {
+        match self.key.doc.pgherd.is_none() && self.key.doc.version.is_some() {
+            true => "Patroni's log",
+            false => "pgherd explain",
+        }
+    }
+
     pub fn is_unreachable(&self) -> bool {
         matches!(self.probe, Some(Probe::Unreachable(_)))
     }
