@@ -22,6 +22,9 @@ pub(super) fn complete(read: &Observations) -> Observations {
         let probe = response.map(|it| (member.name.clone(), Probe::Responded(Arc::new(it))));
         completed.survey.extend(probe);
     }
+    // Patroni reserves no timelines, and its election does not need the `history` key to be current.
+    let timelines = members(&read.cluster).map(|it| it.doc.timeline);
+    completed.cluster.timeline_reserved = timelines.fold(read.cluster.timeline_reserved, Ord::max);
     let compared = completed.cluster.clone();
     for Member { name, doc, .. } in completed.cluster.members.values_mut() {
         if doc.pgherd.is_none() {
