@@ -84,7 +84,10 @@ fn advise(summary: &Summary, report: &mut Report) {
     let is_asynchronous = summary.data_loss.answer == Answer::Yes
         && summary.data_loss.level == Level::Ok
         && summary.operation.is_none();
-    if is_asynchronous && summary.failover.answer == Answer::Yes {
+    // The mode has no effect in a standby cluster.
+    let is_standby_cluster = (summary.members.iter())
+        .any(|member| member.entry().role.as_deref() == Some("standby_leader"));
+    if is_asynchronous && !is_standby_cluster && summary.failover.answer == Answer::Yes {
         let advice = Diagnosis::new(
             "replication is asynchronous, so a failover can lose commits",
             "unless your RPO allows that, run `pgherd edit-config -s synchronous_mode=true`",

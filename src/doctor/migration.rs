@@ -147,7 +147,9 @@ fn changes(settings: &Settings, config: &ServerConfig, is_fast: bool) -> Vec<Str
             "a full, failing or hung disk causes a failover (disk_stall_timeout)",
         ),
         (
-            !settings.failsafe_mode && !settings.dcs_outage_demote_early,
+            settings.standby_cluster.is_none()
+                && !settings.failsafe_mode
+                && !settings.dcs_outage_demote_early,
             "the primary stays writable in a DCS outage until its lease nearly expires (dcs_outage_demote)",
         ),
         (
