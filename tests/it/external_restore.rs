@@ -227,6 +227,38 @@ fn a_timeline_with_the_same_id_is_protected_after_the_leader_has_removed_its_wal
 }
 
 #[test]
+fn a_duplicate_timeline_stays_protected_across_restarts_and_is_never_promoted() {
+    let mut restore = Restore::prepare();
+    restore.promote(0, "off", &[]);
+    restore.promote(1, "off", &["INSERT INTO ledger VALUES (-1)"]);
+    // Without a leader, the agent makes the data directory a standby's.
+    let second = &mut restore.cluster.nodes[1];
+    second.add_section("tags: {nofailover: true}");
+    second.start();
+    await_query(second, "SELECT pg_is_in_recovery()");
+    restore.start_leader();
+    let cluster = &mut restore.cluster;
+    let await_report = |cluster: &Cluster| {
+        eventually(PATIENCE, "the member key names pgherd reinit", || {
+            needs_reinit(cluster, 1).then_some(())
+        });
+    };
+    await_report(cluster);
+    cluster.nodes[1].terminate();
+    cluster.nodes[0].terminate();
+
+    edit_config_file(&cluster.nodes[1], "nofailover: true", "nofailover: false");
+    cluster.nodes[1].start();
+    await_report(cluster);
+    assert_eq!(member_key(cluster, 1)["state"], "stopped");
+    cluster.nodes[0].start();
+    assert_eq!(cluster.await_primary(), 0);
+    assert_rows(&cluster.nodes[0], 1..=12);
+    cluster.run(0, &["reinit", "test", "pg2", "--force", "--wait"]);
+    restore.await_rejoined("Following");
+}
+
+#[test]
 fn a_copy_of_the_promoted_server_is_not_mistaken_for_a_duplicate() {
     let mut restore = Restore::prepare();
     restore.promote(0, "off", &["CREATE TABLE other ()"]);

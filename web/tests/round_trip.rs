@@ -132,6 +132,7 @@ fn observed(server: Server, now: Now) -> Observation {
         rewindable: true,
         rewind_interrupted: false,
         needs_reinitialization: false,
+        has_duplicate_timeline: false,
     };
     Observation::Postgres(Arc::new(PostgresState {
         observed_at: now.mono,

@@ -388,6 +388,7 @@ fn data(state: &str, system_id: Option<SystemId>, timeline: Option<Timeline>) ->
         rewindable: false,
         rewind_interrupted: false,
         needs_reinitialization: false,
+        has_duplicate_timeline: false,
         wal_extent: None,
     })
 }

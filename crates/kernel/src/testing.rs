@@ -59,6 +59,7 @@ pub fn control() -> ControlData {
         rewindable: true,
         rewind_interrupted: false,
         needs_reinitialization: false,
+        has_duplicate_timeline: false,
         wal_extent: None,
     }
 }

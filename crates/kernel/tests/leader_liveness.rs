@@ -149,6 +149,7 @@ fn data() -> DataDirectory {
         rewindable: true,
         rewind_interrupted: false,
         needs_reinitialization: false,
+        has_duplicate_timeline: false,
         wal_extent: None,
     })
 }

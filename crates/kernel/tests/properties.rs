@@ -311,6 +311,7 @@ fn data() -> impl Strategy<Value = DataDirectory> {
                     rewindable: true,
                     rewind_interrupted: false,
                     needs_reinitialization: false,
+                    has_duplicate_timeline: false,
                     wal_extent: None,
                 })
             },
@@ -962,6 +963,7 @@ fn primary_on_timeline_3(row: HistoryRow) -> PostgresState {
         rewindable: true,
         rewind_interrupted: false,
         needs_reinitialization: false,
+        has_duplicate_timeline: false,
         wal_extent: None,
     };
     let server = RunningServer {

@@ -8,6 +8,7 @@
 //! - What outlives a replacement: `own_files`, `replaced_data`.
 //! - Failed and interrupted operations: `operation_marker`, `rewind_marker`, `attempt`,
 //!   `interrupted`, `leftovers`.
+//! - `duplicate_marker` keeps a member with a duplicate timeline ID stopped.
 //! - `table_changes` finds the tables that need an analysis.
 //! - `removal` is the only module that deletes database files.
 //! - `wal` reads and preserves the files in `pg_wal`.
@@ -15,6 +16,7 @@
 pub(crate) mod attempt;
 pub(crate) mod contents;
 pub mod copy_layout;
+pub(crate) mod duplicate_marker;
 pub mod free_space;
 pub mod in_place;
 pub mod interrupted;

@@ -133,6 +133,7 @@ impl Data {
             rewindable: true,
             rewind_interrupted: false,
             needs_reinitialization: false,
+            has_duplicate_timeline: false,
             wal_extent: found.then_some(Lsn(self.wal_end)),
         }
     }

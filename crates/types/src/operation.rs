@@ -53,7 +53,7 @@ pub enum Operation {
         /// The leader.
         from: Upstream,
     },
-    /// Compare the local WAL with the leader's, without changing anything. Ends as
+    /// Compare the local WAL with the leader's, and mark a suspect's duplicate timeline. Ends as
     /// [`OperationEnd::Compared`], with a result that applies while all fields stay the same.
     CompareWal {
         /// The leader.

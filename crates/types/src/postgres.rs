@@ -74,6 +74,9 @@ pub struct ControlData {
     /// An interrupted rewind cannot be repeated, because the leader is on another timeline or the
     /// machine went down. Only reinitialization makes the data directory usable again.
     pub needs_reinitialization: bool,
+    /// A comparison has found that the timeline has the ID of another one. PostgreSQL must not be
+    /// started until a later comparison refutes that, or the data directory is replaced.
+    pub has_duplicate_timeline: bool,
 }
 
 impl ControlData {

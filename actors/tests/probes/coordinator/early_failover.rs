@@ -58,6 +58,7 @@ pub(super) fn standby(receives: bool) -> PostgresObserved {
         rewindable: true,
         rewind_interrupted: false,
         needs_reinitialization: false,
+        has_duplicate_timeline: false,
         wal_extent: None,
     };
     let sync = SyncReport {

@@ -20,7 +20,7 @@ use crate::leader::step_down::{Cause, step_down};
 use crate::leader::{disk, handover, slow_recovery, stale_data};
 use crate::lineage::timelines::may_resume;
 use crate::lineage::{Evidence, Lineage, classify};
-use crate::replica::diverged::{diverged, half_rewound};
+use crate::replica::diverged::{diverged, duplicate, half_rewound};
 use crate::replica::follow::copy_slots;
 use crate::replica::{compare_wal, upstream};
 use crate::state::crash_recovery::CRASH_WINDOW;
@@ -47,6 +47,11 @@ const CRASHES_MAX: usize = 3;
 pub fn down(view: &View, cluster: &Cluster, control: &ControlData, now: Instant) -> Verdict {
     if control.rewind_interrupted {
         return half_rewound(view, cluster, control, now);
+    }
+    if control.has_duplicate_timeline
+        && let Some(verdict) = duplicate(view, cluster, control, now)
+    {
+        return verdict;
     }
     if let (LeaderLock::NotHeld, Some(verdict)) = (
         view.lock(now),

@@ -137,6 +137,7 @@ pub fn comparison_with(view: &View, leader: &Member) -> Option<Operation> {
     let control = ControlData {
         wal_end: None,
         wal_extent: None,
+        has_duplicate_timeline: false,
         ..view.control()?.clone()
     };
     Some(Operation::CompareWal {
@@ -164,6 +165,7 @@ pub fn origin(view: &View, leader: &Member) -> Origin {
     let parent = rows.and_then(|rows| rows.iter().rfind(|row| row.timeline < ours));
     let was_primary = view.lineage.written() == Some(ours);
     match parent.map(|row| row.new_leader.as_deref()) {
+        _ if view.control().is_some_and(|it| it.has_duplicate_timeline) => Origin::Suspect,
         _ if ours == Timeline(1) => Origin::Recorded,
         Some(Some(name)) if !was_primary || name == view.me.name.as_str() => Origin::Recorded,
         Some(_) if was_primary => Origin::Suspect,
@@ -177,9 +179,10 @@ pub fn comparison(view: &View, leader: &Member) -> Option<WalComparison> {
 }
 
 fn duplicate_timeline(view: &View, leader: &Member) -> Option<Diverged> {
-    comparison(view, leader).filter(|it| it.has_duplicate_id)?;
-    let timeline = view.control()?.wal_timeline();
-    Some(Diverged {
+    let control = view.control()?;
+    let compared = comparison(view, leader).map(|it| it.has_duplicate_id);
+    let timeline = control.wal_timeline();
+    compared.unwrap_or(control.has_duplicate_timeline).then_some(Diverged {
         timeline,
         leader_timeline: leader.doc.timeline?,
         end: None,

@@ -42,6 +42,7 @@ pub fn if_needed(
         leader: leader.name.clone(),
     };
     let is_needed = match lineage {
+        _ if view.control()?.has_duplicate_timeline => true,
         // The leader may be about to declare the timeline abandoned.
         Lineage::Diverged(found) if !is_covered_by_policy(cluster, found) => {
             cluster.status_is_leaders || leader.doc.pgherd.is_none()

@@ -130,6 +130,33 @@ pub fn half_rewound(
     }
 }
 
+/// A data directory with a duplicate timeline ID is never started, so it cannot win an election.
+/// `None` if it can be compared with another leader, which may lead to its reinitialization.
+pub fn duplicate(
+    view: &View,
+    cluster: &Cluster,
+    control: &ControlData,
+    now: Instant,
+) -> Option<Verdict> {
+    let found = Diverged {
+        timeline: control.wal_timeline(),
+        leader_timeline: control.wal_timeline(),
+        end: None,
+        text: "diverged: the timeline of this node has the ID of another one of the cluster"
+            .to_owned(),
+        remark: Some(err!(
+            "it is not started, because its promotion would lose the cluster's commits",
+            hint = "start another member and run pgherd reinit, or see \"Duplicate timeline IDs\" in \
+                    the manual"
+        )),
+    };
+    if view.leads(now) || view.key_is_ours() {
+        return Some(release(view, found, now));
+    }
+    let has_leader = cluster.other_leader(&view.me.name).is_some() && view.dcs_lost_since.is_none();
+    (!has_leader).then(|| report(found))
+}
+
 /// Rewinds or reinitializes a diverged data directory if the configuration allows it.
 pub fn diverged(
     view: &View,
@@ -141,7 +168,9 @@ pub fn diverged(
 ) -> Verdict {
     let policy = view.settings.rewind;
     let compared = comparison(view, leader).unwrap_or_default();
-    let is_foreign = compared.has_duplicate_id || !is_covered_by_policy(cluster, &found);
+    let is_foreign = compared.has_duplicate_id
+        || control.has_duplicate_timeline
+        || !is_covered_by_policy(cluster, &found);
     if is_foreign && !compared.is_disposable && !control.rewind_interrupted {
         if !cluster.status_is_leaders && leader.doc.pgherd.is_some() {
             // The leader may be about to declare the timeline abandoned.

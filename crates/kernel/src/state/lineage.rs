@@ -138,13 +138,7 @@ impl LineageMemory {
         let result = match end {
             OperationEnd::Compared(result) => Some(*result),
             _ if failures < COMPARISONS_MAX => return,
-            // A failure does not refute an earlier proof of a duplicate ID.
-            _ => (self.compared.as_ref())
-                .and_then(|(_, earlier)| earlier.filter(|it| it.has_duplicate_id))
-                .map(|earlier| WalComparison {
-                    is_disposable: false,
-                    ..earlier
-                }),
+            _ => None,
         };
         self.compared = Some((operation.clone(), result));
     }

@@ -1,6 +1,6 @@
 //! Classifies the data directory: empty, a valid cluster, or unusable by PostgreSQL.
 
-use crate::data_dir::rewind_marker;
+use crate::data_dir::{duplicate_marker, rewind_marker};
 use crate::process::error::Outcome;
 use crate::server::control_data::{ControlFile, is_empty, is_incomplete, read_major_version};
 use crate::settings::options::PostgresOptions;
@@ -46,6 +46,8 @@ pub(crate) fn observe_data_directory_with(
         Ok(control) => DataDirectory::Present(ControlData {
             rewind_interrupted: interrupted.rewind,
             needs_reinitialization: interrupted.needs_reinitialization,
+            // A start checks the marker again, and fails on an error.
+            has_duplicate_timeline: duplicate_marker::exists(options).unwrap_or(false),
             ..control
         }),
         Err(cause) => DataDirectory::Unusable(err!("{}", data_dir.display(), source = cause)),

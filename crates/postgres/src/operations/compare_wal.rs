@@ -1,8 +1,9 @@
-//! Compares the local WAL with the leader's, without changing anything.
+//! Compares the local WAL with the leader's. It changes only the marker of a duplicate timeline.
 //!
 //! Servers that were restored to the same target and promoted outside pgherd may have the same
 //! timeline ID and identical history files. Only the contents of their WAL distinguish them.
 
+use crate::data_dir::duplicate_marker;
 use crate::data_dir::wal::timeline_files;
 use crate::data_dir::wal::wal_end::standby_wal_end_without_position;
 use crate::data_dir::wal::wal_files::{WalFiles, field};
@@ -58,12 +59,13 @@ pub fn compare_wal(
     is_suspect: bool,
     control: &OperationControl,
 ) -> Outcome<WalComparison> {
+    // The local end is read first, so that WAL from the leader cannot exceed the leader's position.
+    let (timeline, end) = standby_wal_end_without_position(&server.options, data)?;
     let source = Source::new(server, from)?;
     let leader = match source.checked_state(data.system_id, control) {
         Err(OperationError::Failed(cause)) => return Err(cause.or_hint(SOURCE_HINT).into()),
         other => other?,
     };
-    let (timeline, end) = standby_wal_end_without_position(&server.options, data)?;
     let history = timeline_files::history(&server.options.data_dir, timeline);
     let comparison = Comparison {
         server,
@@ -83,8 +85,13 @@ pub fn compare_wal(
     let exceeds_leader = last + 1 == theirs.len() && fork < ours[last].end;
     // The data files may have changes up to these positions, so the WAL must reach them.
     let is_complete = end > data.checkpoint_lsn && end >= data.min_recovery_lsn;
+    let has_duplicate_id = exceeds_leader || ours[last + 1..].iter().any(is_reused);
+    // Any other member may have the right copy of the timeline, and must remain a candidate.
+    if is_suspect {
+        duplicate_marker::set(&server.options, has_duplicate_id)?;
+    }
     Ok(WalComparison {
-        has_duplicate_id: exceeds_leader || ours[last + 1..].iter().any(is_reused),
+        has_duplicate_id,
         is_disposable: fork < end && is_complete && comparison.has_no_commit(fork..end)?,
     })
 }

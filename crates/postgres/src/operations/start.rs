@@ -5,6 +5,7 @@ use crate::config_files::{
     settings_that_worked,
 };
 use crate::data_dir::contents::observe_data_directory;
+use crate::data_dir::duplicate_marker;
 use crate::data_dir::wal::timeline_files;
 use crate::data_dir::{leftovers, rewind_marker};
 use crate::observe::warm_standby;
@@ -48,6 +49,7 @@ pub fn start_primary(server: &Postgres, control: &OperationControl) -> Outcome<(
 /// No server may be running here.
 fn start_own_primary(server: &Postgres, control: &OperationControl) -> Outcome<()> {
     rewind_marker::require_intact(server)?;
+    duplicate_marker::require_absent(&server.options)?;
     let dir = &server.options.data_dir;
     leftovers::repair(server);
     timeline_files::forget_unused(dir)?;
@@ -134,6 +136,7 @@ fn start_own_replica(
     control: &OperationControl,
 ) -> Outcome<()> {
     rewind_marker::require_intact(server)?;
+    duplicate_marker::require_absent(&server.options)?;
     control.check_cancelled()?;
     let dir = &server.options.data_dir;
     leftovers::repair(server);

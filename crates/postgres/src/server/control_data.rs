@@ -129,6 +129,7 @@ impl ControlFile {
                 || self.number::<u32>("Data page checksum version")? != 0,
             rewind_interrupted: false,
             needs_reinitialization: false,
+            has_duplicate_timeline: false,
             wal_extent: None,
         })
     }

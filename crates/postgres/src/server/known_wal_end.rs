@@ -71,6 +71,7 @@ mod tests {
             rewindable: true,
             rewind_interrupted: false,
             needs_reinitialization: false,
+            has_duplicate_timeline: false,
             wal_extent: None,
         }
     }

@@ -66,6 +66,24 @@ fn a_duplicate_timeline_is_replaced_only_if_it_has_no_commit() {
 }
 
 #[test]
+fn a_marked_duplicate_is_never_started_by_a_later_agent() {
+    let marked = || {
+        former_primary(2, 1500)
+            .with_control(|c| (c.standby_signal, c.has_duplicate_timeline) = (true, true))
+    };
+    check(
+        marked().with_cluster(|c| c.leader = None),
+        "Hold",
+        "Diverged",
+    );
+    check(marked(), "Start CompareWal", "ComparingWal");
+    let with_commit = with_policy(compared(marked(), result(true, false)), Some(true), true);
+    check(with_commit, "Hold", "Diverged");
+    let disposable = compared(marked(), result(true, true));
+    check(disposable, "Start Clone", "ReplacingDiverged");
+}
+
+#[test]
 fn a_result_does_not_apply_once_the_server_has_run_again() {
     let case = compared(former_primary(3, 1500), result(false, true));
     let has_run = case.with_control(|c| c.checkpoint_lsn.0 += 8);
