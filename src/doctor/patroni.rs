@@ -4,10 +4,11 @@
 use super::members::Api;
 use super::{Diagnosis, Node, Report, failover, migration};
 use crate::patroni_cluster::{Reader, Reading};
-use pgherd_api::summary::{Answer, Summary};
+use pgherd_api::summary::{Answer, Problem, Summary};
 use pgherd_api_client::printable;
 use pgherd_node_config::NodeSettings;
-use pgherd_types::{Cluster, err};
+use pgherd_postgres::conditions::ARCHIVE_COMMAND_FAILING;
+use pgherd_types::{Cluster, MemberName, err};
 use std::time::Duration;
 
 const DATABASES_BUDGET: Duration = Duration::from_secs(600);
@@ -44,7 +45,13 @@ pub async fn check(node: &Node<'_>, api: &Api, cluster: &Cluster, report: &mut R
         report.skip("conditions", err!("member {name}", source = cause));
     }
     let summary = observations.summary();
-    let problems = summary.problems.iter();
+    // The check `archiving` has the details for this member and the leader.
+    let is_covered = |problem: &&Problem| {
+        let member = problem.member.as_deref().map(MemberName::from);
+        problem.id == ARCHIVE_COMMAND_FAILING.id
+            && member.is_some_and(|it| it == settings.name || cluster.is_led_by(&it))
+    };
+    let problems = summary.problems.iter().filter(|it| !is_covered(it));
     let remedy = "see the logs of Patroni and PostgreSQL on that member";
     report.add(
         "members",

@@ -14,6 +14,7 @@ from .cluster import DYNAMIC, MixedCluster
 
 pytestmark = pytest.mark.smoke
 
+ARCHIVING = DYNAMIC | {"postgresql": {"parameters": {"archive_mode": "on", "archive_command": "true"}}}
 # What a running PostgreSQL and Patroni change without any client.
 CHANGING = {"agent.log", "base", "global", "pg_logical", "pg_replslot", "pg_stat", "pg_stat_tmp", "pg_subtrans", "pg_wal", "pg_xact", "postmaster.pid"}
 POSITIONS = {"xlog_location", "receive_lsn", "replay_lsn"}
@@ -23,7 +24,7 @@ SERVER_STATE = """SELECT (SELECT json_object_agg(name, setting) FROM pg_settings
 
 @pytest.fixture(scope="module")
 def cluster(module_dir, pgherd, patroni):
-    with MixedCluster(module_dir, pgherd, patroni, [patroni, patroni]) as cluster:
+    with MixedCluster(module_dir, pgherd, patroni, [patroni, patroni], ARCHIVING) as cluster:
         primary, replica = cluster.nodes
         for node in cluster.nodes:
             node.config_file.chmod(0o600)
@@ -96,7 +97,7 @@ def test_status_needs_only_the_address_of_the_dcs(cluster):
     assert [(advice["id"], advice["members"]) for advice in summary["advice"]] == [("not_checked", ["n1", "n2"]), ("runs_patroni", ["n1", "n2"])]
 
 
-def test_differing_hosts_and_endangered_slots_are_reported(cluster):
+def test_differing_hosts_endangered_slots_and_a_failing_archiver_are_reported(cluster):
     primary, replica = cluster.nodes
     library = cluster.home / "library.so"
     shutil.copy(postgres_bin_dir().parent / "lib/autoinc.so", library)
@@ -118,7 +119,11 @@ def test_differing_hosts_and_endangered_slots_are_reported(cluster):
     primary.query("SELECT pg_create_physical_replication_slot('archiver')")
     replica.query("ALTER SYSTEM SET timezone = 'Asia/Tokyo'")
     replica.query("SELECT pg_reload_conf()")
-    wait_until("both problems", lambda: problems(cluster) == {("slot_warning", "n1"), ("server_differs", "n2")})
+    primary.query("ALTER SYSTEM SET archive_command = 'false'")
+    primary.query("SELECT pg_reload_conf()")
+    expected = {("slot_warning", "n1"), ("server_differs", "n2"), ("archive_command_failing", "n1")}
+    wait_until("a failed archiver", lambda: primary.scalar("SELECT failed_count FROM pg_create_restore_point('a'), pg_switch_wal(), pg_stat_archiver"), 60, 1)
+    wait_until("all problems", lambda: problems(cluster) == expected, 60, 1)
     messages = " ".join(problem["message"] for problem in document(cluster, "doctor")["problems"])
     assert "archiver" in messages and "timezone" in messages
 

@@ -33,7 +33,7 @@ use std::sync::Arc;
 pub struct Inspection {
     pub server: RunningServer,
     pub host: HostReport,
-    /// The defects of the host.
+    /// The defects of the host, and a failing archiver.
     pub conditions: Vec<Condition>,
 }
 

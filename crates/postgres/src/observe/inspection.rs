@@ -3,10 +3,13 @@
 
 use super::host_check::{HostResult, passive};
 use super::{local_commits, monitoring_row};
+use crate::conditions::ARCHIVE_COMMAND_FAILING;
 use crate::config_files::cache_file::cached_config;
 use crate::server::session::{self, STATEMENT_TIMEOUT, Session};
 use crate::settings::options::PostgresOptions;
 use crate::sql::queries;
+use crate::sql::server_facts::ARCHIVE_BACKLOG;
+use pgherd_conditions::Finding;
 use pgherd_sql_client::connection::Address;
 use pgherd_sql_client::error::{SqlError, within};
 use pgherd_types::{RunningServer, err};
@@ -33,10 +36,25 @@ pub async fn inspect(
         let session = Session::open(options, &address, STATEMENT_TIMEOUT).await?;
         let server = running_server(&session).await?;
         let limits = (server.in_recovery, deadline);
-        let host = passive::check(&session, (options, &address), &config, limits).await?;
+        let mut host = passive::check(&session, (options, &address), &config, limits).await?;
+        host.findings.extend(failing_archiver(&session).await?);
         Ok((server, host))
     };
     within(budget + GRACE_PERIOD, "response", work).await
+}
+
+/// A single failure that the next attempt corrects is not reported.
+async fn failing_archiver(session: &Session) -> Result<Option<Finding>, SqlError> {
+    let query = format!(
+        "SELECT failed_file FROM ({ARCHIVE_BACKLOG}) AS backlog \
+         WHERE failed_file IS NOT NULL AND age_s >= {}",
+        ARCHIVE_COMMAND_FAILING.delay_s
+    );
+    let file = session.column(&query).await?.pop();
+    Ok(file.map(|file| {
+        let error = err!("WAL archiving is failing at file {file}");
+        Finding::new(&ARCHIVE_COMMAND_FAILING, "", error)
+    }))
 }
 
 async fn running_server(session: &Session) -> Result<RunningServer, SqlError> {
