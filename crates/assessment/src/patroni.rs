@@ -19,7 +19,7 @@ use crate::summary::{Departures, Inputs, summary};
 use pgherd_api::explain::{Explanation, LeaseWait};
 use pgherd_api::probe::{Probe, Survey};
 use pgherd_api::status::Status;
-use pgherd_api::summary::Summary;
+use pgherd_api::summary::{Answer, Summary};
 use pgherd_kernel::{Me, Node, Observation, Startup};
 use pgherd_types::{
     Cluster, Condition, Error, HostReport, Losses, Member, MemberName, NodeStatus, Now,
@@ -70,7 +70,17 @@ impl Observations {
             cause: Some("Patroni has no early failover".into()),
             ..LeaseWait::default()
         });
-        completed.judge(&election)
+        let mut summary = completed.judge(&election);
+        // Any member's catalogs show the roles and databases whose commits do not wait.
+        if summary.data_loss.answer == Answer::No && self.inspections.is_empty() {
+            let verdict = &mut summary.data_loss;
+            verdict.answer = Answer::Unknown;
+            verdict.text = err!(
+                "{}, but synchronous_commit could not be checked",
+                verdict.text
+            );
+        }
+        summary
     }
 
     /// The member's status document, if it has responded.

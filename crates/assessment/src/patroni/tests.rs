@@ -168,6 +168,17 @@ fn a_member_whose_key_has_expired_is_reported_while_its_slot_is_retained() {
 }
 
 #[test]
+fn data_loss_is_not_ruled_out_without_sql() {
+    let mut read = synchronous();
+    read.inspections.clear();
+    let summary = read.summary();
+    assert_eq!(
+        (summary.level, summary.data_loss.answer),
+        (Level::Ok, Answer::Unknown)
+    );
+}
+
+#[test]
 fn sql_shows_local_commits_and_differing_parameters() {
     let mut read = synchronous();
     let level = "off".to_owned();
