@@ -229,7 +229,7 @@ fn a_timeline_with_the_same_id_is_protected_after_the_leader_has_removed_its_wal
 #[test]
 fn a_duplicate_timeline_stays_protected_across_restarts_and_is_never_promoted() {
     let mut restore = Restore::prepare();
-    restore.promote(0, "off", &[]);
+    restore.promote(0, "off", &["CREATE TABLE other ()"]);
     restore.promote(1, "off", &["INSERT INTO ledger VALUES (-1)"]);
     // Without a leader, the agent makes the data directory a standby's.
     let second = &mut restore.cluster.nodes[1];
