@@ -139,6 +139,7 @@ GATE = (
         "leadership.test_failover_from_patroni_to_pgherd",
         "leadership.test_failover_from_pgherd_to_patroni",
         "cli.test_read_only_commands[pgherd_leader]",
+        "rest_api",
     ),
     Part("packages.image", {"PART": "image"}, Share.CORE),
     system("upgrade.major", "upgrade.test_upgrade_and_confirm_under_writes"),
