@@ -31,7 +31,7 @@ def sql(statement: str) -> str:
 
 @pytest.mark.smoke
 def test_readme_has_only_commands_from_other_pages() -> None:
-    known = {command for page in (QUICKSTART, "CONTRIBUTING.md") for command in pages.commands(page)}
+    known = {command for page in (QUICKSTART, "docs/start/assessing-a-patroni-cluster.md", "CONTRIBUTING.md") for command in pages.commands(page)}
     assert [command for command in pages.commands("README.md") if command not in known] == []
 
 
