@@ -38,8 +38,7 @@ pub async fn check(node: &Node<'_>, api: &Api, cluster: &Cluster, report: &mut R
         unchecked,
     } = reader.read(cluster).await;
     if !cluster.members.contains_key(&settings.name) {
-        let cause = format!("{} is not a member of the cluster", settings.name);
-        report.skip("agent", cause);
+        check_absence(node, report);
     }
     for (name, cause) in unchecked {
         report.skip("conditions", err!("member {name}", source = cause));
@@ -61,6 +60,21 @@ pub async fn check(node: &Node<'_>, api: &Api, cluster: &Cluster, report: &mut R
     failover::check_summary(&summary, remedy, report);
     note_answers(&summary, report);
     migration::check(node, &observations, &summary, report);
+}
+
+/// `doctor` also validates a node before its first start.
+fn check_absence(node: &Node, report: &mut Report) {
+    if !node.options.data_dir.join("PG_VERSION").exists() {
+        return report.skip("agent", "the agent has not been started on this node yet");
+    }
+    let problem = Diagnosis::new(
+        "this node has no member key, so its agent is stopped or cannot reach the DCS",
+        format!(
+            "see `systemctl status {0}` and `journalctl -u {0}`",
+            node.service
+        ),
+    );
+    report.add("agent", [problem]);
 }
 
 /// A cluster that cannot fail over is a problem rather than a note.

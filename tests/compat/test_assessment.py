@@ -141,3 +141,6 @@ def test_data_loss_and_a_failed_primary(cluster):
     primary.kill()
     summary = document(cluster, "status")
     assert (summary["level"], summary["failover"]["answer"]) == ("critical", "yes")
+
+    wait_until("the expiry of the member key", lambda: not cluster.member(primary))
+    assert "agent" in {problem["check"] for problem in document(cluster, "doctor")["problems"]}
