@@ -10,7 +10,7 @@ import pytest
 
 from harness.config import Config
 from harness.disks import MemoryDisk
-from harness.processes import find_processes, unprivileged
+from harness.processes import find_processes, kill_all, unprivileged
 from harness.products import Product
 from harness.wait import wait_until
 from upgrade.binaries import OLD
@@ -186,6 +186,9 @@ def test_the_command_repeats_its_backup_after_a_power_loss(single: BackupCluster
         command = pool.submit(single.run, "backup", "--full")
         node.binaries.wait_until_held("backup")
         node.kill()
+        # A power loss also ends the backup, which could otherwise take pgBackRest's lock first.
+        wrapper = bytes(node.home / "bin/pgbackrest")
+        kill_all(lambda: find_processes(lambda process: wrapper in (process / "cmdline").read_bytes().split(b"\0")))
         node.binaries.release("backup")
         node.start()
         assert "requesting the backup again" in command.result()
