@@ -173,7 +173,7 @@ async fn invalid_parameters_are_clamped_or_omitted() {
 
     // A section of the wrong type changes nothing.
     let invalid = read_config(
-        r#"{"postgresql":{"parameters":[],"pg_hba":"host all"}}"#,
+        r#"{"postgresql":{"parameters":["work_mem"],"pg_hba":"host all"}}"#,
         &it.server.dynamic(),
         true,
     );
