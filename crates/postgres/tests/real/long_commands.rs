@@ -111,7 +111,7 @@ async fn a_rewind_is_killed_only_if_it_stalls() {
 async fn a_crash_recovery_that_stalls_is_killed_and_the_data_directory_is_unchanged() {
     let scene = Scene::new(End::Killed, |options| {
         let real = options.bin_dir.as_ref().unwrap().join("postgres");
-        let hanging = options.data_dir.with_extension("postgres");
+        let hanging = real.with_file_name("hanging");
         let body = format!(
             "[ \"$1\" != --single ] || exec sleep 600\nexec {} \"$@\"",
             real.display()
@@ -119,7 +119,7 @@ async fn a_crash_recovery_that_stalls_is_killed_and_the_data_directory_is_unchan
         write_script(&hanging, &body);
         options
             .bin_name
-            .insert("postgres".to_owned(), hanging.display().to_string());
+            .insert("postgres".to_owned(), "hanging".to_owned());
         options.stall_timeout = (options.name.as_str() == "a1").then_some(LIMIT);
     })
     .await;
