@@ -9,7 +9,7 @@
 //! compatible between releases.
 
 use crate::config_files::restore_command::CHECK_ARGUMENT;
-use crate::data_dir::wal::segment_copies::holds_more_wal;
+use crate::data_dir::wal::segment_copies::holds_other_wal;
 use std::ffi::OsString;
 use std::io::Write;
 use std::path::Path;
@@ -26,9 +26,9 @@ pub fn run_if_requested(arguments: impl Iterator<Item = OsString>) -> Option<Exi
 }
 
 fn check(local: &Path, restored: &Path) -> ExitCode {
-    let cause = match holds_more_wal(local, restored) {
+    let cause = match holds_other_wal(local, restored) {
         Ok(false) => return ExitCode::SUCCESS,
-        Ok(true) => "the local segment holds more valid WAL".to_owned(),
+        Ok(true) => "the local segment holds valid WAL that the copy lacks".to_owned(),
         Err(e) => format!("could not compare it with the local segment: {e}"),
     };
     let name = local.file_name().unwrap_or_default().display();
