@@ -323,6 +323,9 @@ impl Handler<OperatorCommand> for PostgresOperator {
             OperatorCommand::ConfigChanged(dynamic) => self.change_config(dynamic, ctx),
             OperatorCommand::ManageServer => self.manage_server(ctx),
             OperatorCommand::InStoreRecovery(value) => self.server.set_in_store_recovery(value),
+            OperatorCommand::ForeignTimelinesAfter(timeline) => {
+                self.server.set_foreign_timelines_after(timeline)
+            }
             OperatorCommand::LeadStandbyCluster(leads) => {
                 self.server.set_leads_standby_cluster(leads);
                 self.rewrite_config(ctx);

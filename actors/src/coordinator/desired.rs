@@ -7,7 +7,7 @@ use pgherd_messages::pooler_keeper::TendPoolers;
 use pgherd_messages::postgres_monitor::MonitorCommand;
 use pgherd_messages::postgres_operator::{OperatorCommand, StandbyFeedback};
 use pgherd_messages::responder::Responder;
-use pgherd_types::PoolerOrder;
+use pgherd_types::{PoolerOrder, Timeline};
 use std::collections::BTreeSet;
 use std::mem::replace;
 
@@ -18,6 +18,7 @@ pub(super) struct Sent {
     replay_has_priority: bool,
     leads_standby_cluster: bool,
     in_store_recovery: bool,
+    foreign_timelines_after: Option<Timeline>,
     standby_feedback: Option<StandbyFeedback>,
     synchronized_standby_slots: Option<BTreeSet<String>>,
     poolers: PoolerOrder,
@@ -32,6 +33,7 @@ impl Coordinator {
             replay_has_priority,
             leads_standby_cluster,
             in_store_recovery,
+            foreign_timelines_after: foreign_after,
             standby_feedback,
             native_slot_sync,
             synchronized_standby_slots,
@@ -55,6 +57,9 @@ impl Coordinator {
         }
         if replace(&mut self.sent.in_store_recovery, in_store_recovery) != in_store_recovery {
             self.operate(OperatorCommand::InStoreRecovery(in_store_recovery));
+        }
+        if replace(&mut self.sent.foreign_timelines_after, foreign_after) != foreign_after {
+            self.operate(OperatorCommand::ForeignTimelinesAfter(foreign_after));
         }
         if let Some(rows) = standby_feedback {
             let before = self.sent.standby_feedback;

@@ -90,6 +90,7 @@ pub fn server(in_recovery: bool) -> RunningServer {
         restore_command: false,
         upstream: in_recovery.then(|| ("b".into(), 5432)),
         forked_at: None,
+        used_timeline: None,
         slots: vec![],
         recovery_parameters_outdated: false,
         slots_gone: Default::default(),

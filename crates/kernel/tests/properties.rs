@@ -362,6 +362,7 @@ fn running() -> impl Strategy<Value = RunningServer> {
                         .collect(),
                     upstream: upstream.map(|name| (name.0, 5432)),
                     forked_at: None,
+                    used_timeline: None,
                     slots: slots
                         .into_iter()
                         .map(|name| SeenSlot {
@@ -991,6 +992,7 @@ fn primary_on_timeline_3(row: HistoryRow) -> PostgresState {
         restore_command: false,
         upstream: None,
         forked_at: None,
+        used_timeline: None,
         slots: Vec::new(),
         recovery_parameters_outdated: false,
         slots_gone: Default::default(),

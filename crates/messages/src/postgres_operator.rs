@@ -5,7 +5,8 @@ use crate::responder::Responder;
 use actix::Message;
 use pgherd_dynamic_config::DynamicConfig;
 use pgherd_types::{
-    Instant, Operation, OperationId, PostgresState, RestoreQuery, Result, TaskEnd, UpgradeTask,
+    Instant, Operation, OperationId, PostgresState, RestoreQuery, Result, TaskEnd, Timeline,
+    UpgradeTask,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,6 +43,9 @@ pub enum OperatorCommand {
 
     /// Whether the first election after a recovery of the store is pending.
     InStoreRecovery(bool),
+
+    /// The timelines in the archive after this one are not the cluster's.
+    ForeignTimelinesAfter(Option<Timeline>),
 
     /// Sets `hot_standby_feedback`. Logical slots on this standby, or on standbys that stream from
     /// it, need rows that the upstream would remove otherwise.

@@ -451,6 +451,7 @@ impl Observer {
         }
         if running.in_recovery {
             running.cache_warmth = *server.findings.cache_warmth.lock();
+            running.used_timeline = *server.findings.used_timeline.lock();
         }
         Ok(running)
     }

@@ -411,6 +411,7 @@ impl Postgres {
             restore_command: false,
             upstream: data.upstream.clone(),
             forked_at: None,
+            used_timeline: None,
             slots: data
                 .slots
                 .iter()

@@ -237,6 +237,7 @@ pub fn standby_server() -> RunningServer {
         restore_command: false,
         upstream: None,
         forked_at: None,
+        used_timeline: None,
         slots: vec![],
         recovery_parameters_outdated: false,
         slots_gone: Default::default(),

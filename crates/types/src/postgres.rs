@@ -226,6 +226,9 @@ pub struct RunningServer {
     /// a local history file. Set if replay has passed that position, and in a standby cluster while
     /// the standby is not streaming.
     pub forked_at: Option<(Timeline, Lsn)>,
+    /// Of a standby: a timeline that its promotion must exceed, because `pg_wal` or the archive has
+    /// the history file. The cluster need not know this timeline.
+    pub used_timeline: Option<Timeline>,
     /// Replication slots (not temporary ones).
     pub slots: Vec<SeenSlot>,
     pub retention: crate::WalRetention,
@@ -450,6 +453,7 @@ impl PostgresState {
             retention: Default::default(),
             latest_end: None,
             forked_at: None,
+            used_timeline: None,
             ..standby.clone()
         };
         let server = match &self.server {

@@ -139,7 +139,7 @@ pub fn elected(view: &View, cluster: &Cluster, running: &RunningServer, now: Ins
         .timeline
         .or_else(|| Some(view.control()?.checkpoint_timeline))
         .unwrap_or(Timeline(1));
-    let used = timelines::of_source(view).map_or(mine, |it| it.max(mine));
+    let used = timelines::used_elsewhere(view).map_or(mine, |it| it.max(mine));
     let Some(timeline) = view.leadership.reservation().filter(|it| *it > used) else {
         let timeline = unused_timeline(view, cluster, mine);
         let write = DcsWrite::ReserveTimeline {
@@ -503,6 +503,19 @@ mod tests {
             seen: Some(Timeline(6)),
         };
         assert_eq!(decision.role, Action::Write(wanted));
+    }
+
+    #[test]
+    fn a_timeline_in_the_archive_is_not_reserved() {
+        let case = replica()
+            .locked()
+            .with_server(|s| s.used_timeline = Some(Timeline(3)));
+        let decision = check(case, "Write ReserveTimeline", "ReservingTimeline");
+        let timeline = Timeline(4);
+        assert_eq!(
+            decision.reason,
+            crate::Reason::ReservingTimeline { timeline }
+        );
     }
 
     #[test]

@@ -34,9 +34,20 @@ pub(crate) fn unused_timeline(view: &View, cluster: &Cluster, mine: Timeline) ->
     let accepts_loss = |it: &&StoreRecovery| !it.lost.is_empty() || cluster.manual().is_some();
     let recovery = cluster.status.recovery.as_deref().filter(accepts_loss);
     let skipped = recovery.map_or(0, |it| skipped(&view.me.name, it));
-    let seen = view.history.highest_timeline().max(of_source(view));
+    let seen = view.history.highest_timeline().max(used_elsewhere(view));
     let highest = seen.unwrap_or(mine).max(left_to_source(view, mine));
     Timeline(highest.0.saturating_add(skipped)).next()
+}
+
+/// The last timeline in a WAL archive that can be the cluster's. A later one comes from a promotion
+/// outside pgherd, as in a restore of every member. A standby cluster follows such promotions.
+pub(crate) fn last_of_cluster(view: &View) -> Option<Timeline> {
+    let cluster = view.cluster.get()?;
+    let seen = view.history.highest_timeline().unwrap_or(Timeline(1));
+    match cluster.status.recovery {
+        Some(_) => Some(Timeline(1)),
+        None => view.settings.standby_cluster.is_none().then_some(seen),
+    }
 }
 
 /// The highest ID that the source of a standby cluster may have used without this node's knowledge.
@@ -55,6 +66,11 @@ pub(crate) fn follows_source(view: &View) -> bool {
 /// The highest timeline on which another member has followed that source.
 pub(crate) fn of_source(view: &View) -> Option<Timeline> {
     follows_source(view).then(|| view.peers.highest_timeline())?
+}
+
+/// The highest timeline that was used without a reservation, by that source or in the WAL archive.
+pub(crate) fn used_elsewhere(view: &View) -> Option<Timeline> {
+    of_source(view).max(view.serving().and_then(|it| it.used_timeline))
 }
 
 /// Each database skips a different number of IDs, because two survivors may each be recovered

@@ -4,13 +4,14 @@ use super::command::{self, Command};
 use super::records::Records;
 use crate::decision::Decision;
 use crate::invariants::Breach;
+use crate::lineage::timelines;
 use crate::replica::replay_priority;
 use crate::report::member;
 use crate::state::view::View;
 use crate::{Reason, poolers, slots};
 use alloc::collections::BTreeSet;
 use alloc::{string::String, vec::Vec};
-use pgherd_types::{AddressClaims, FenceOrder, Instant, PoolerOrder, Role};
+use pgherd_types::{AddressClaims, FenceOrder, Instant, PoolerOrder, Role, Timeline};
 
 /// The driver handles the fields in this order.
 #[derive(Clone, PartialEq, Debug)]
@@ -40,9 +41,11 @@ pub struct Desired {
     pub replay_has_priority: bool,
     /// PostgreSQL needs the parameters of a standby leader.
     pub leads_standby_cluster: bool,
-    /// The election after a recovery of the store needs this server, even if it has diverged from
-    /// the latest timeline in the archive.
+    /// The first election after a recovery of the store is pending.
     pub in_store_recovery: bool,
+    /// Later timelines in the archive are not the cluster's, and must not keep a standby from
+    /// starting. `None` if that is unknown.
+    pub foreign_timelines_after: Option<Timeline>,
     /// Whether logical slots need `hot_standby_feedback`; `None` if that is unknown.
     pub standby_feedback: Option<bool>,
     /// Whether PostgreSQL may synchronize logical slots itself; `None` if that is unknown.
@@ -83,6 +86,7 @@ impl Ready {
                 leads_standby_cluster: member::role(view, now) == Role::StandbyLeader,
                 in_store_recovery: (view.cluster.get())
                     .is_some_and(|it| it.status.recovery.is_some()),
+                foreign_timelines_after: timelines::last_of_cluster(view),
                 standby_feedback: slots::feedback(view),
                 native_slot_sync: slots::can_sync_natively(view),
                 synchronized_standby_slots: slots::waited_for(view, now),

@@ -44,6 +44,7 @@ pub(crate) fn running(row: &SimpleQueryRow) -> Option<RunningServer> {
         restore_command: is("restore_command"),
         upstream: text("conninfo").and_then(host_and_port),
         forked_at: None,
+        used_timeline: None,
         slots: slots.iter().map(slot).collect(),
         retention: retention(&temporary, &objects(text("settings"))),
         recovery_parameters_outdated: false,

@@ -52,6 +52,7 @@ fn read(server: &Postgres, postmaster: &Postmaster) -> Option<RunningServer> {
         forked_at: (streamed.is_none() && server.config().standby_cluster.is_some())
             .then(|| timeline_files::fork(&server.options.data_dir, timeline))
             .flatten(),
+        used_timeline: *server.findings.used_timeline.lock(),
         streaming: streamed.is_some(),
         upstream: without_login::upstream(server),
         server_version: major_version(&server.options.data_dir)? * 10_000,

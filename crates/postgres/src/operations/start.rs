@@ -17,7 +17,7 @@ use crate::server::Postgres;
 use crate::server::control_data::{self, ControlFile};
 use pgherd_dynamic_config::RoleClass;
 use pgherd_postmaster::{Postmaster, find_postmaster};
-use pgherd_types::{DataDirectory, Upstream, bail};
+use pgherd_types::{DataDirectory, Timeline, Upstream, bail};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -158,12 +158,15 @@ fn start_own_replica(
     };
     let mut ready = settings_that_worked::start(server, start);
     if matches!(ready, Err(OperationError::Failed(_)))
-        && upstream.is_none()
-        && leaves_archived_timeline(server)?
+        && let foreign = foreign_targets(server)
+        && let Some(&timeline) = foreign.first()
     {
         log::warn!(
-            "the WAL of this server has diverged from the latest timeline in the archive; starting on its own timeline for the election"
+            "timeline {timeline} in the WAL archive does not continue the WAL of this server, and \
+             is not part of the cluster's history; starting on the server's own timeline"
         );
+        server.findings.note_used_timeline(Some(timeline));
+        timeline_files::forget(dir, &foreign)?;
         restore_command::ignore_archive(server)?;
         ready = settings_that_worked::start(server, start);
         restore_command::allow_archive(server)?;
@@ -186,21 +189,29 @@ fn await_standby(server: &Postgres, spawned: &Spawned, control: &OperationContro
         if find_postmaster(dir).is_some_and(has_started) || Instant::now() >= deadline {
             return Ok(());
         }
+        // PostgreSQL does not always fail. It may wait for its last checkpoint on that timeline.
+        if !foreign_targets(server).is_empty() {
+            server.terminate()?;
+            bail!("PostgreSQL cannot follow the latest timeline in the WAL archive");
+        }
     }
 }
 
-/// Called after a failed start, which has left the archive's history files in `pg_wal`. PostgreSQL
-/// chooses its target timeline when it starts, and later switches only to one that contains its WAL.
-fn leaves_archived_timeline(server: &Postgres) -> Outcome<bool> {
-    if !server.in_store_recovery() {
-        return Ok(false);
-    }
-    match observe_data_directory(&server.options) {
-        DataDirectory::Present(control) => {
-            timeline_files::forget_diverged(&server.options.data_dir, &control)
-        }
-        DataDirectory::Empty | DataDirectory::Unusable(_) => Ok(false),
-    }
+/// The timelines, the newest first, that keep this standby from starting although the cluster has
+/// used none of them. A start leaves the archive's history files in `pg_wal`. PostgreSQL chooses its
+/// target timeline when it starts, and later switches only to one that contains its WAL.
+fn foreign_targets(server: &Postgres) -> Vec<Timeline> {
+    let dir = &server.options.data_dir;
+    let target = timeline_files::newest_real(dir).filter(|it| server.is_foreign_timeline(*it));
+    let Some(DataDirectory::Present(control)) =
+        target.map(|_| observe_data_directory(&server.options))
+    else {
+        return Vec::new();
+    };
+    let diverged = timeline_files::diverged(dir, &control);
+    let applies = diverged.first() == target.as_ref()
+        && diverged.iter().all(|it| server.is_foreign_timeline(*it));
+    if applies { diverged } else { Vec::new() }
 }
 
 /// Does this server begin to follow the primary of another cluster, after it was a primary and was

@@ -5,6 +5,7 @@
 use crate::server::Postgres;
 use crate::settings::server_config::ServerConfig;
 use parking_lot::{Mutex, MutexGuard};
+use pgherd_types::Timeline;
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,6 +19,7 @@ pub(crate) struct Directives {
     left_alone: AtomicBool,
     leads_standby_cluster: AtomicBool,
     in_store_recovery: AtomicBool,
+    foreign_timelines_after: Mutex<Option<Timeline>>,
     /// `None` until the coordinator has decided.
     standby_feedback: Mutex<Option<StandbyFeedback>>,
     pub waited_slots: WaitedSlots,
@@ -108,14 +110,23 @@ impl Postgres {
             .load(Ordering::Relaxed)
     }
 
-    /// Sets whether the first election after a recovery of the store is pending. A standby is then
-    /// started although it has diverged from the latest timeline in the archive.
+    /// Sets whether the first election after a recovery of the store is pending.
     pub fn set_in_store_recovery(&self, value: bool) {
         (self.directives.in_store_recovery).store(value, Ordering::Relaxed);
     }
 
     pub(crate) fn in_store_recovery(&self) -> bool {
         self.directives.in_store_recovery.load(Ordering::Relaxed)
+    }
+
+    /// Sets the timeline after which those in the archive are not the cluster's. A standby is started
+    /// although it has diverged from them.
+    pub fn set_foreign_timelines_after(&self, timeline: Option<Timeline>) {
+        *self.directives.foreign_timelines_after.lock() = timeline;
+    }
+
+    pub(crate) fn is_foreign_timeline(&self, timeline: Timeline) -> bool {
+        (self.directives.foreign_timelines_after.lock()).is_some_and(|last| timeline > last)
     }
 
     /// Sets whether this standby must send `hot_standby_feedback`. Logical slots on it, or on

@@ -107,6 +107,7 @@ pub(crate) fn reserve(server: &Postgres, wanted: Timeline) -> Outcome<()> {
         .read(options)
         .and_then(|control| control.checkpoint_timeline());
     let present = present?;
+    (server.findings).note_used_timeline(newest_real(&options.data_dir));
     skip_between(&options.data_dir, present, wanted, options.run_as)
 }
 
@@ -146,9 +147,9 @@ pub(crate) fn forget_unused(data_dir: &Path) -> Outcome<()> {
     Ok(())
 }
 
-/// Removes the history files of the newer timelines that do not contain this server's WAL, and
-/// returns whether there were any. PostgreSQL refuses to start with one of them as its target.
-pub(crate) fn forget_diverged(data_dir: &Path, control: &ControlData) -> Outcome<bool> {
+/// The newer timelines that do not contain this server's WAL, the newest first. PostgreSQL cannot
+/// start with one of them as its target.
+pub(crate) fn diverged(data_dir: &Path, control: &ControlData) -> Vec<Timeline> {
     let ours = control.wal_timeline().max(control.min_recovery_timeline);
     let contains_ours = |row: &HistoryRow| {
         row.timeline == ours
@@ -157,9 +158,7 @@ pub(crate) fn forget_diverged(data_dir: &Path, control: &ControlData) -> Outcome
     };
     let diverged = newer(data_dir, ours)
         .filter(|(_, rows)| !rows.is_empty() && !rows.iter().any(contains_ours));
-    let diverged: Vec<_> = diverged.map(|(timeline, _)| timeline).collect();
-    forget(data_dir, &diverged)?;
-    Ok(!diverged.is_empty())
+    diverged.map(|(timeline, _)| timeline).collect()
 }
 
 /// The newer timelines of which this standby has the history file, but no WAL.
