@@ -126,6 +126,7 @@ fn observed(server: Server, now: Now) -> Observation {
         min_recovery_lsn: Lsn(0),
         min_recovery_timeline: Timeline(0),
         standby_signal: !is_primary,
+        was_primary: is_primary,
         wal_end: None,
         wal_extent: None,
         major_version: 17,

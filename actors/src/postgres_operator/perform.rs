@@ -99,7 +99,7 @@ async fn run(
             is_suspect,
             ..
         } => {
-            let compared = compare_wal(server, from, data, *is_suspect, control);
+            let compared = compare_wal(server, from, data, *is_suspect, control).await;
             return compared.map(OperationEnd::Compared);
         }
         Operation::StartPrimary => start_primary(server, control),

@@ -383,6 +383,7 @@ fn data(state: &str, system_id: Option<SystemId>, timeline: Option<Timeline>) ->
         min_recovery_lsn: Lsn(0),
         min_recovery_timeline: Timeline(0),
         standby_signal: true,
+        was_primary: false,
         wal_end: None,
         major_version: 0,
         rewindable: false,

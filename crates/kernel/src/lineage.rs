@@ -10,10 +10,12 @@
 //! | unknown | by its position | a former primary waits | none |
 //!
 //! [`classify`] is the entry point. [`divergence`] compares the local WAL with the history of
-//! a leader, and [`timelines`] keeps the IDs unique on which all of this relies.
+//! a leader. [`timelines`] keeps the IDs unique on which all of this relies, and [`origin`] finds the
+//! timelines whose IDs may not be.
 
 pub mod divergence;
 pub mod lost_wal;
+pub mod origin;
 pub mod timelines;
 
 use crate::View;

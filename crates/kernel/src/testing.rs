@@ -54,6 +54,7 @@ pub fn control() -> ControlData {
         min_recovery_lsn: Lsn(0),
         min_recovery_timeline: Timeline(0),
         standby_signal: false,
+        was_primary: true,
         wal_end: None,
         major_version: 15,
         rewindable: true,
@@ -161,6 +162,7 @@ pub fn replica() -> Case {
     };
     let data = DataDirectory::Present(ControlData {
         standby_signal: true,
+        was_primary: false,
         ..control()
     });
     let postgres = PostgresState {
@@ -191,7 +193,7 @@ pub fn primary() -> Case {
     let checkpoints = crate::state::checkpoints::Checkpoints::completed_at(case.now.mono);
     case.locked()
         .running(server(false))
-        .with_control(|c| c.standby_signal = false)
+        .with_control(|c| (c.standby_signal, c.was_primary) = (false, true))
         .with_view(|view| view.checkpoints = checkpoints)
 }
 
@@ -533,7 +535,6 @@ impl Clock for Now {
 pub fn compared(case: Case, result: pgherd_types::WalComparison) -> Case {
     let (view, _) = case.clone().build();
     let leader = view.cluster.get().unwrap().leader_member().unwrap();
-    let operation = crate::lineage::divergence::comparison_with(&view, leader).unwrap();
-    let end = pgherd_types::OperationEnd::Compared(result);
-    case.with_view(|v| v.lineage.comparison_ended(&operation, &end, 0))
+    let operation = crate::lineage::origin::comparison_with(&view, leader).unwrap();
+    case.with_view(|v| v.lineage.compared(operation, result))
 }

@@ -144,6 +144,7 @@ fn data() -> DataDirectory {
         min_recovery_lsn: Lsn(0),
         min_recovery_timeline: Timeline(0),
         standby_signal: true,
+        was_primary: false,
         wal_end: None,
         major_version: 17,
         rewindable: true,

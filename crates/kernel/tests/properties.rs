@@ -306,6 +306,7 @@ fn data() -> impl Strategy<Value = DataDirectory> {
                     min_recovery_lsn,
                     min_recovery_timeline,
                     standby_signal,
+                    was_primary: !standby_signal,
                     wal_end,
                     major_version: 15,
                     rewindable: true,
@@ -651,6 +652,7 @@ fn promotion(view: &View, now: Now) -> Option<Promotion> {
         checkpoint_timeline: timeline,
         min_recovery_timeline: Timeline(0),
         standby_signal: false,
+        was_primary: true,
         ..view.postgres.get()?.control()?.clone()
     };
     Some(Promotion {
@@ -959,6 +961,7 @@ fn primary_on_timeline_3(row: HistoryRow) -> PostgresState {
         min_recovery_lsn: Lsn(0),
         min_recovery_timeline: Timeline(0),
         standby_signal: false,
+        was_primary: true,
         wal_end: None,
         major_version: 15,
         rewindable: true,

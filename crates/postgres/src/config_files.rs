@@ -327,17 +327,33 @@ fn include(server: &Postgres, paths: &ConfigPaths) -> Outcome<String> {
 /// Creates or removes `standby.signal`, which makes the server start in recovery. A restarting
 /// standby already has the file, so no disk write is needed.
 pub fn set_standby_signal(server: &Postgres, dir: &Path, wanted: bool) -> Outcome<()> {
-    let signal = dir.join("standby.signal");
     if wanted {
-        let exists = fs::read(&signal).is_ok_and(|content| content.is_empty());
-        return if exists {
-            Ok(())
-        } else {
-            write_server_file(dir, &signal, "", server.options.run_as)
-        };
+        return write_standby_signal(server, dir, "");
     }
-    files::remove(&signal)?;
+    files::remove(&dir.join("standby.signal"))?;
     files::remove(&dir.join("recovery.signal"))
+}
+
+/// Makes the data directory a standby's. Without an upstream, a former primary is recorded as such.
+pub(crate) fn signal_standby(server: &Postgres, has_upstream: bool) -> Outcome<()> {
+    let dir = &server.options.data_dir;
+    let mut content = String::new();
+    if !has_upstream && let Some(version) = control_data::major_version(dir) {
+        let control = server.known_control.read(&server.options)?;
+        let control = control.control_data(dir, version)?;
+        if control.was_primary {
+            content = control_data::former_primary_signal(control.wal_timeline());
+        }
+    }
+    write_standby_signal(server, dir, &content)
+}
+
+fn write_standby_signal(server: &Postgres, dir: &Path, content: &str) -> Outcome<()> {
+    let signal = dir.join("standby.signal");
+    if fs::read(&signal).is_ok_and(|it| it == content.as_bytes()) {
+        return Ok(());
+    }
+    write_server_file(dir, &signal, content, server.options.run_as)
 }
 
 /// Removes the parameters that pgherd sets from `postgresql.auto.conf`.

@@ -18,6 +18,7 @@ pub(crate) mod connections;
 pub(crate) mod crashes;
 pub(crate) mod host_check;
 pub(crate) mod inspection;
+pub(crate) mod leader_wal;
 pub(crate) mod local_commits;
 pub(crate) mod lost_standbys;
 pub(crate) mod monitoring_row;

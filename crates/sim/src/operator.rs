@@ -166,7 +166,7 @@ impl World {
                     .as_mut()
                     .filter(|data| !alive || data.standby_signal)
                 {
-                    data.standby_signal = true;
+                    data.signal_standby(upstream.is_some());
                     data.omits_slot = upstream.as_ref().is_some_and(|it| !it.has_slot);
                     let before = std::mem::replace(&mut data.upstream, upstream.map(endpoint));
                     data.has_manual_conninfo = false;
@@ -246,6 +246,7 @@ impl World {
         let Some(data) = pg.data.as_mut().filter(|_| recovers && pg.in_recovery) else {
             return self.op_ends(n, OperationEnd::Failed("no running standby".into()));
         };
+        data.signal_standby(upstream.is_some());
         data.omits_slot = upstream.as_ref().is_some_and(|it| !it.has_slot);
         let upstream = std::mem::replace(&mut data.upstream, upstream.map(endpoint));
         data.has_manual_conninfo = false;
@@ -537,6 +538,7 @@ impl World {
         let end = (copy.timeline, copy.wal_end);
         self.nodes[n].pg.data = Some(Data {
             standby_signal: true,
+            former_primary_on: None,
             upstream: from.cloned().map(endpoint),
             min_recovery: end,
             checkpoint: end,
@@ -578,6 +580,7 @@ impl World {
         if let Some(data) = self.nodes[n].pg.data.as_mut() {
             *data = Data {
                 standby_signal: true,
+                former_primary_on: None,
                 upstream: Some(endpoint(from.clone())),
                 wal_end: copied.1,
                 consistent_from: end.1,

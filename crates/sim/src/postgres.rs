@@ -37,6 +37,8 @@ pub struct Data {
     /// The server will start in recovery, but only because the agent prevents a manual start as a
     /// second primary.
     pub held_back: bool,
+    /// The timeline on which this standby was a primary, until it gets an upstream.
+    pub former_primary_on: Option<Timeline>,
     /// State in the control file.
     pub state: ControlState,
     /// Latest checkpoint.
@@ -65,6 +67,14 @@ pub struct Data {
 }
 
 impl Data {
+    /// Makes this a standby, with or without an upstream.
+    pub fn signal_standby(&mut self, has_upstream: bool) {
+        if !std::mem::replace(&mut self.standby_signal, true) {
+            self.former_primary_on = Some(self.timeline);
+        }
+        self.former_primary_on.take_if(|_| has_upstream);
+    }
+
     /// Creates a new cluster in the shut-down state.
     pub fn initdb(system: SystemId) -> Self {
         Self {
@@ -75,6 +85,7 @@ impl Data {
             consistent_from: 0,
             standby_signal: false,
             held_back: false,
+            former_primary_on: None,
             state: ControlState::ShutDown,
             checkpoint: (Timeline(1), FIRST_LSN),
             min_recovery: (Timeline(0), 0),
@@ -125,6 +136,7 @@ impl Data {
             min_recovery_lsn: Lsn(self.min_recovery.1),
             min_recovery_timeline: self.min_recovery.0,
             standby_signal: self.standby_signal,
+            was_primary: !self.standby_signal || self.former_primary_on == Some(self.timeline),
             wal_end: found.then_some(Lsn(self.wal_end)),
             major_version: self
                 .upgraded_from

@@ -104,7 +104,7 @@ impl World {
             if held_back && let Some(data) = self.nodes[n].pg.data.as_mut() {
                 self.trace
                     .count("happened:manually started former primary came up as a standby");
-                data.standby_signal = true;
+                data.signal_standby(false);
             }
             self.trace.line(self.now, || {
                 format!("n{}    PostgreSQL is started manually", n + 1)

@@ -167,6 +167,8 @@ pub const REWIND: &str = "rewind";
 pub const REWIND_WAL_DIR: &str = "rewind_wal";
 /// WAL discarded by rewinds; safe to delete.
 pub const DIVERGED_WAL_DIR: &str = "diverged_wal";
+/// A WAL segment of the leader, during a comparison with the local WAL.
+pub const COMPARED_WAL_DIR: &str = "compared_wal";
 /// Output of `pg_rewind`.
 pub const REWIND_LOG: &str = "rewind.log";
 /// Output of queries on another member, such as the source of a rewind.

@@ -285,6 +285,13 @@ impl Cluster {
     pub fn history_of<'c>(&'c self, leader: &'c Member) -> Option<&'c [HistoryRow]> {
         leader.doc.history.as_deref().or(self.history.as_deref())
     }
+    /// The history of the leader or, without one, the `history` key.
+    pub fn current_history(&self) -> &[HistoryRow] {
+        let of_leader = self
+            .leader_member()
+            .and_then(|it| it.doc.history.as_deref());
+        of_leader.or(self.history.as_deref()).unwrap_or_default()
+    }
     /// The highest timeline the cluster is known to have used: from `history`, reservations and
     /// restores.
     pub fn latest_timeline(&self) -> Option<Timeline> {

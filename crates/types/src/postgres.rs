@@ -58,6 +58,9 @@ pub struct ControlData {
     pub min_recovery_timeline: Timeline,
     /// `standby.signal` or `recovery.signal` exists: the server will start in recovery.
     pub standby_signal: bool,
+    /// The data directory was a primary on `wal_timeline()`, and has had no upstream since. False for
+    /// a base backup, although it has the control file of a primary.
+    pub was_primary: bool,
     /// The end of the WAL on `wal_timeline()`: the first position without a valid record. Set only
     /// for a stopped server without a standby signal file, once it has been determined.
     pub wal_end: Option<Lsn>,

@@ -53,6 +53,7 @@ pub(super) fn standby(receives: bool) -> PostgresObserved {
         min_recovery_lsn: Lsn(0),
         min_recovery_timeline: Timeline(0),
         standby_signal: true,
+        was_primary: false,
         wal_end: None,
         major_version: 15,
         rewindable: true,

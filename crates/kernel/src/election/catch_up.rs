@@ -3,6 +3,7 @@
 //! up from a member whose host has more defects, or that has asynchronous commits which would be lost.
 
 use crate::eligibility::facts::Facts;
+use crate::lineage::origin::is_unverified_primary;
 use crate::steps::set_upstream;
 use crate::verdict::Verdict;
 use crate::{Reason, View};
@@ -55,7 +56,9 @@ fn source(
         best = best.max(facts.votes().then_some((status.position, name)));
     }
     let member = cluster.members.get(best?.1)?;
-    let may_stream = member.doc.role == Some(Role::Replica) && !view.me.tags.nostream;
+    let may_stream = member.doc.role == Some(Role::Replica)
+        && !view.me.tags.nostream
+        && !is_unverified_primary(view);
     may_stream.then_some(Upstream {
         has_slot: false,
         ..member.upstream()?

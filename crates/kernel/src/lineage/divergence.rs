@@ -3,12 +3,12 @@
 //! leader's history exactly up to S (PostgreSQL manual, "Timelines").
 
 use super::Lineage;
+use super::origin::comparison;
 use crate::View;
 use crate::state::lineage::Diverged;
-use alloc::{boxed::Box, string::String};
+use alloc::string::String;
 use pgherd_types::{
-    Cluster, ControlData, Lsn, Member, Operation, Role, RunningServer, StandbyCluster, Timeline,
-    TimelineCause, WalComparison,
+    Cluster, ControlData, Lsn, Member, Role, RunningServer, StandbyCluster, Timeline, TimelineCause,
 };
 
 /// Checks a running standby. The leader sends only WAL of its own history, so a standby that streams
@@ -97,8 +97,11 @@ pub(super) fn of_stopped(
             false,
         );
     }
-    match control.wal_end {
-        Some(end) => compare_history(view, cluster, leader, control.wal_timeline(), end, true),
+    // A base backup need not contain any WAL.
+    let backup_begin = (!control.was_primary).then_some(control.checkpoint_lsn);
+    let (timeline, was_primary) = (control.wal_timeline(), control.was_primary);
+    match control.wal_end.or(backup_begin) {
+        Some(end) => compare_history(view, cluster, leader, timeline, end, was_primary),
         None => Lineage::Unknown("the end of the local WAL is not known yet"),
     }
 }
@@ -130,52 +133,6 @@ fn known_divergence(
         .diverged()
         .cloned()
         .filter(|found| same(found) && holds(found))
-}
-
-/// The operation that compares the data directory, in its current state, with the leader's WAL.
-pub fn comparison_with(view: &View, leader: &Member) -> Option<Operation> {
-    let control = ControlData {
-        wal_end: None,
-        wal_extent: None,
-        has_duplicate_timeline: false,
-        ..view.control()?.clone()
-    };
-    Some(Operation::CompareWal {
-        from: leader.upstream()?,
-        leader_timeline: leader.doc.timeline?,
-        is_suspect: origin(view, leader) == Origin::Suspect,
-        control: Box::new(control),
-    })
-}
-
-/// What the history shows about the promotion that began the local timeline.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Origin {
-    /// This member made it as the leader, or has replicated the timeline from a leader.
-    Recorded,
-    /// The data directory was a primary, but the history names another leader or none.
-    Suspect,
-    /// The row has been pruned, or names no leader for a standby's timeline.
-    Unknown,
-}
-
-pub fn origin(view: &View, leader: &Member) -> Origin {
-    let ours = view.control().map_or(Timeline(1), |it| it.wal_timeline());
-    let rows = view.cluster.get().and_then(|it| it.history_of(leader));
-    let parent = rows.and_then(|rows| rows.iter().rfind(|row| row.timeline < ours));
-    let was_primary = view.lineage.written() == Some(ours);
-    match parent.map(|row| row.new_leader.as_deref()) {
-        _ if view.control().is_some_and(|it| it.has_duplicate_timeline) => Origin::Suspect,
-        _ if ours == Timeline(1) => Origin::Recorded,
-        Some(Some(name)) if !was_primary || name == view.me.name.as_str() => Origin::Recorded,
-        Some(_) if was_primary => Origin::Suspect,
-        _ => Origin::Unknown,
-    }
-}
-
-/// The result of that operation, if it has run.
-pub fn comparison(view: &View, leader: &Member) -> Option<WalComparison> {
-    view.lineage.comparison(&comparison_with(view, leader)?)
 }
 
 fn duplicate_timeline(view: &View, leader: &Member) -> Option<Diverged> {
@@ -251,7 +208,8 @@ fn compare_history(
     }
     if ours == theirs {
         let known = leader.doc.xlog_location;
-        return match was_primary {
+        // The published position may be older than a copy of the leader's data directory.
+        return match was_primary && comparison(view, leader).is_none() {
             // pgherd never gives two primaries the same timeline, but a Patroni member may have.
             true if known.is_none_or(|lsn| end > lsn) => diverged(format!(
                 "diverged: timeline {ours} was written both by this node, up to {end}, and by the leader {}",
@@ -315,11 +273,7 @@ pub fn from_source(running: &RunningServer) -> Option<Diverged> {
 /// The rewind policy applies to the tail of a timeline that the leader continued, and to a timeline
 /// without acknowledged commits. Any other holds all the commits of another primary's term.
 pub fn is_covered_by_policy(cluster: &Cluster, found: &Diverged) -> bool {
-    let rows = match cluster.leader_member() {
-        Some(leader) => cluster.history_of(leader),
-        None => cluster.history.as_deref(),
-    };
-    let mut ancestors = rows.into_iter().flatten();
+    let mut ancestors = cluster.current_history().iter();
     ancestors.any(|row| row.timeline == found.timeline)
         || cluster.status.abandoned_timelines.contains(&found.timeline)
 }

@@ -1,12 +1,15 @@
 //! Requests a comparison with the leader's WAL where the history does not suffice.
 //!
 //! - A timeline that the leader does not have may contain no commit, and so need no protection.
-//! - A promotion outside pgherd reserves no ID, so the leader's timeline of the same ID may be
-//!   another one. This must be known before the server streams, which overwrites its last segment.
+//! - A timeline may have the ID of another one ([`crate::lineage::origin`]).
+//!
+//! A failed comparison is retried until it succeeds. Meanwhile the member neither follows the leader
+//! nor is repaired.
 
 use crate::lineage::Lineage;
-use crate::lineage::divergence::{
-    Origin, comparison, comparison_with, is_covered_by_policy, origin,
+use crate::lineage::divergence::is_covered_by_policy;
+use crate::lineage::origin::{
+    Origin, comparison, comparison_with, has_reliable_history, is_unverified_primary, origin,
 };
 use crate::steps::start_unless_failing;
 use crate::verdict::Verdict;
@@ -22,40 +25,32 @@ pub fn if_needed(
     lineage: &Lineage,
     now: Instant,
 ) -> Option<Verdict> {
-    let ours = view.control()?.wal_timeline();
-    let origin = origin(view, leader);
-    let operation = comparison_with(view, leader);
-    let has_given_up = (operation.as_ref()).is_some_and(|it| view.lineage.has_given_up(it));
-    // Without a result, a suspect may follow the leader, but no policy may discard its data.
-    let needs_result = origin == Origin::Suspect && matches!(lineage, Lineage::Diverged(_));
-    if view.settings.standby_cluster.is_some()
-        || view.rollback().is_some()
-        || comparison(view, leader).is_some()
-        || (has_given_up && !needs_result)
-    {
-        return None;
-    }
-    let rows = cluster.history_of(leader).unwrap_or_default();
-    let was_primary = view.lineage.written() == Some(ours);
-    let is_recorded = origin == Origin::Recorded;
-    let reason = Reason::ComparingWal {
+    let control = view.control().filter(|_| has_reliable_history(view))?;
+    let reason = || Reason::ComparingWal {
         leader: leader.name.clone(),
     };
     let is_needed = match lineage {
-        _ if view.control()?.has_duplicate_timeline => true,
+        _ if control.has_duplicate_timeline => true,
         // The leader may be about to declare the timeline abandoned.
         Lineage::Diverged(found) if !is_covered_by_policy(cluster, found) => {
             cluster.status_is_leaders || leader.doc.pgherd.is_none()
         }
-        Lineage::Diverged(_) => !is_recorded && rows.iter().any(|row| row.timeline == ours),
-        Lineage::Unknown(_) => {
-            let has_position = view.serving().is_some_and(|it| it.position().is_some());
-            return (was_primary && !is_recorded && has_position).then(|| Verdict::hold(reason));
+        Lineage::Diverged(_) => {
+            let mut rows = cluster.current_history().iter();
+            rows.any(|row| row.timeline == control.wal_timeline())
+                && origin(view) != Origin::Recorded
         }
-        _ => was_primary && !is_recorded,
+        Lineage::Unknown(_) => {
+            let waits = control.standby_signal && is_unverified_primary(view);
+            return waits.then(|| Verdict::hold(reason()));
+        }
+        _ => is_unverified_primary(view),
     };
-    let operation = operation.filter(|_| is_needed)?;
-    Some(start_unless_failing(view, now, operation, reason))
+    if !is_needed || comparison(view, leader).is_some() {
+        return None;
+    }
+    let operation = comparison_with(view, leader)?;
+    Some(start_unless_failing(view, now, operation, reason()))
 }
 
 #[cfg(test)]

@@ -27,7 +27,8 @@
 //! file can show an older one. The keys in etcd are not all updated together, so a standby is
 //! stopped only if information that is at least 1 s newer confirms the divergence.
 
-use crate::lineage::divergence::{comparison, has_no_acknowledged_commit, is_covered_by_policy};
+use crate::lineage::divergence::{has_no_acknowledged_commit, is_covered_by_policy};
+use crate::lineage::origin::comparison;
 use crate::replica::source::Source;
 use crate::state::lineage::Diverged;
 use crate::state::update::ViewUpdate;
@@ -385,7 +386,11 @@ mod tests {
                 .with_view(|v| v.settings.rewind.replace_on_divergence = true)
                 .with_control(|c| c.checkpoint_timeline = Timeline(ours))
                 .with_member("b", |doc| doc.timeline = Some(Timeline(leaders)));
-            let decision = check(compared(case, Default::default()), "Hold", "Diverged");
+            let result = pgherd_types::WalComparison {
+                has_duplicate_id: ours == leaders,
+                is_disposable: false,
+            };
+            let decision = check(compared(case, result), "Hold", "Diverged");
             assert!(decision.reason.to_string().contains("pgherd reinit"));
         }
     }

@@ -1,5 +1,6 @@
 //! Selection of a standby's upstream server.
 
+use crate::lineage::origin::is_unverified_primary;
 use crate::{View, cascade};
 use pgherd_types::{Cluster, Member, RunningServer, Upstream};
 
@@ -18,7 +19,7 @@ pub fn differs(running: &RunningServer, wanted: &Upstream) -> bool {
 
 /// The member named by `replicatefrom` if it is usable, otherwise the leader.
 pub fn wanted_upstream(view: &View, cluster: &Cluster, leader: &Member) -> Option<Upstream> {
-    if view.me.tags.nostream {
+    if view.me.tags.nostream || is_unverified_primary(view) {
         return None;
     }
     let source = cascade::source(view, cluster, &view.me.name, &view.me.tags).ok();

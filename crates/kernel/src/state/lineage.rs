@@ -2,12 +2,7 @@
 
 use alloc::string::String;
 use alloc::vec::Vec;
-use pgherd_types::{
-    Error, Instant, Lsn, Operation, OperationEnd, PostgresState, Timeline, WalComparison,
-};
-
-/// After this many failed comparisons of the WAL, the history alone may decide.
-const COMPARISONS_MAX: u32 = 3;
+use pgherd_types::{Error, Instant, Lsn, Operation, Timeline, WalComparison};
 
 /// The local WAL has diverged from the leader's history.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,9 +40,8 @@ pub struct LineageMemory {
     /// Has no acknowledged commit, provided that every commit waits for a standby.
     skipped: Option<Timeline>,
     abandoned: Vec<Timeline>,
-    written: Option<Timeline>,
-    /// The last [`Operation::CompareWal`], and its result unless it keeps failing.
-    compared: Option<(Operation, Option<WalComparison>)>,
+    /// The last successful [`Operation::CompareWal`], and its result.
+    compared: Option<(Operation, WalComparison)>,
 }
 
 impl LineageMemory {
@@ -106,41 +100,19 @@ impl LineageMemory {
         self.diverged = None;
     }
 
-    /// The timeline on which the data directory was a primary, until it has streamed WAL.
-    pub fn written(&self) -> Option<Timeline> {
-        self.written
-    }
-
-    pub fn server_observed(&mut self, state: &PostgresState) {
-        if state.serving().is_some_and(|it| it.streaming) {
-            self.data_replaced();
-        } else if let Some(control) = state.control().filter(|it| !it.standby_signal) {
-            self.written = Some(control.wal_timeline());
-        }
-    }
-
     /// The WAL now comes from another server.
     pub fn data_replaced(&mut self) {
-        (self.written, self.compared) = (None, None);
+        self.compared = None;
     }
 
     /// The result of exactly this comparison.
-    pub fn comparison(&self, wanted: &Operation) -> Option<WalComparison> {
+    pub fn comparison(&self, wanted: impl FnOnce() -> Option<Operation>) -> Option<WalComparison> {
         let (operation, result) = self.compared.as_ref()?;
-        result.filter(|_| operation == wanted)
+        (*operation == wanted()?).then_some(*result)
     }
 
-    pub fn has_given_up(&self, wanted: &Operation) -> bool {
-        matches!(&self.compared, Some((operation, None)) if operation == wanted)
-    }
-
-    pub fn comparison_ended(&mut self, operation: &Operation, end: &OperationEnd, failures: u32) {
-        let result = match end {
-            OperationEnd::Compared(result) => Some(*result),
-            _ if failures < COMPARISONS_MAX => return,
-            _ => None,
-        };
-        self.compared = Some((operation.clone(), result));
+    pub fn compared(&mut self, operation: Operation, result: WalComparison) {
+        self.compared = Some((operation, result));
     }
 
     pub fn restore_read(&mut self, timeline: Option<Timeline>, now: Instant) {

@@ -34,10 +34,6 @@ impl View {
         if matches!(state.server, Server::Running(_) | Server::Stopped) {
             self.lineage.verify_skipped(self.server.commits_wait());
         }
-        // A copy looks like a primary until its operation has made it a standby.
-        if self.operation.is_none() {
-            self.lineage.server_observed(&state);
-        }
         self.service.observed(&state);
         self.crash_recovery.observed(&state);
         match state.serving() {
@@ -254,8 +250,8 @@ impl View {
                 self.unreplicated = UnreplicatedCommits::Absent;
                 self.slots.copies_removed();
             }
-            (operation @ Operation::CompareWal { .. }, end) => {
-                self.lineage.comparison_ended(operation, end, failures)
+            (operation, OperationEnd::Compared(result)) => {
+                self.lineage.compared(operation.clone(), *result)
             }
             (Operation::Upgrade(step), end) => self.upgrade_step_finished(step, end, now),
             (Operation::CheckRemoteSite { .. }, OperationEnd::Done) => self.remote_site.clear(now),

@@ -13,7 +13,7 @@ use crate::server::Postgres;
 use crate::server::control_data::major_version;
 use crate::server::time_limit::TimeLimit;
 use pgherd_state_file::names;
-use pgherd_types::{HistoryRow, Lsn, SystemId, Timeline, Upstream, bail, err};
+use pgherd_types::{HistoryRow, SystemId, Timeline, Upstream, bail, err};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -38,7 +38,6 @@ const QUERY: &str = "SELECT 'source', pg_is_in_recovery(), s.system_identifier, 
   CASE WHEN pg_is_in_recovery() THEN 0 ELSE ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int END,
   EXISTS (SELECT FROM pg_roles WHERE rolname = current_user AND rolsuper)
     OR EXISTS (SELECT FROM pg_roles WHERE rolname = 'pg_checkpoint' AND pg_has_role(oid, 'USAGE')),
-  CASE WHEN pg_is_in_recovery() THEN '0/0' ELSE pg_current_wal_flush_lsn() END,
   CASE WHEN pg_is_in_recovery() THEN '' ELSE encode(COALESCE(pg_read_binary_file(
     'pg_wal/' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8) || '.history', 0, 1000000, true), ''), 'escape') END
 FROM pg_control_system() s, pg_control_checkpoint() c";
@@ -51,21 +50,19 @@ pub(crate) struct SourceState {
     control_timeline: u32,
     writing_timeline: u32,
     may_checkpoint: bool,
-    pub flushed: Lsn,
-    pub history: Vec<HistoryRow>,
+    history: Vec<HistoryRow>,
 }
 
 impl SourceState {
     fn parse(output: &str) -> Option<Self> {
         let begin = output.find("source|")?;
-        let mut parts = output[begin..].splitn(8, '|').skip(1);
+        let mut parts = output[begin..].splitn(7, '|').skip(1);
         Some(Self {
             in_recovery: parts.next()? == "t",
             system_id: parts.next()?.parse().ok()?,
             control_timeline: parts.next()?.parse().ok()?,
             writing_timeline: parts.next()?.parse().ok()?,
             may_checkpoint: parts.next()? == "t",
-            flushed: parts.next()?.parse().ok()?,
             history: timeline_files::parse(parts.next()?),
         })
     }
@@ -181,7 +178,7 @@ impl<'a> Source<'a> {
     }
 
     /// Fails unless the source is the primary of this cluster.
-    pub fn checked_state(&self, own: SystemId, control: &OperationControl) -> Outcome<SourceState> {
+    fn checked_state(&self, own: SystemId, control: &OperationControl) -> Outcome<SourceState> {
         let state = self.state(control)?;
         if state.system_id != own.0 {
             bail!(
@@ -277,7 +274,7 @@ mod tests {
 
     #[test]
     fn the_answer_is_read_with_its_history() {
-        let output = "WARNING:  x\nsource|f|7300000000000000001|2|5|t|0/6000000|1\t0/3000148\tno recovery\\011target\n2\t0/5000000\tx\n\n";
+        let output = "WARNING:  x\nsource|f|7300000000000000001|2|5|t|1\t0/3000148\tno recovery\\011target\n2\t0/5000000\tx\n\n";
         let response = SourceState::parse(output).unwrap();
         assert_eq!(
             (
@@ -292,13 +289,13 @@ mod tests {
             [1, 2, 3, 4, 5, 6].map(|n| response.has_timeline(Timeline(n))),
             [true, true, false, false, true, false]
         );
-        let first = SourceState::parse("source|f|7|1|1|f|0/1|\n").unwrap();
+        let first = SourceState::parse("source|f|7|1|1|f|\n").unwrap();
         assert!(
             !first.awaits_checkpoint()
                 && first.has_timeline(Timeline(1))
                 && !first.has_timeline(Timeline(2))
         );
-        assert_eq!(SourceState::parse("source|f|x|1|1|f|0/1|\n"), None);
+        assert_eq!(SourceState::parse("source|f|x|1|1|f|\n"), None);
         assert_eq!(SourceState::parse(""), None);
     }
 }

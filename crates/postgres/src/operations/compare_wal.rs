@@ -5,27 +5,20 @@
 
 use crate::data_dir::duplicate_marker;
 use crate::data_dir::wal::timeline_files;
-use crate::data_dir::wal::wal_end::standby_wal_end_without_position;
+use crate::data_dir::wal::wal_end::{own_timeline_end, standby_wal_end_without_position};
 use crate::data_dir::wal::wal_files::{WalFiles, field};
 use crate::data_dir::wal::wal_reader::{RECORD_HEADER, WalReader};
-use crate::observe::rewind_source::Source;
+use crate::observe::leader_wal::LeaderWal;
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
 use pgherd_types::{ControlData, HistoryRow, Lsn, Timeline, Upstream, WalComparison, bail};
-use ring::digest::{SHA256, digest};
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
-use std::time::Duration;
 
 /// This much WAL is compared at each end of a common timeline.
 const SAMPLE_BYTES: u64 = 1 << 20;
-const SAMPLE_TIMEOUT: Duration = Duration::from_secs(20);
-const SOURCE_HINT: &str = "let the rewind role or the superuser connect to the leader, or run \
-    pgherd reinit if this member has no data that you need";
-/// The offset of a segment's own position in its header.
-const POSITION_AT: u64 = 8;
 /// `RM_XACT_ID`, and its records whose loss a client could notice: commit, prepare, commit prepared
 /// and rollback prepared.
 const TRANSACTION_MANAGER: u8 = 1;
@@ -42,7 +35,7 @@ struct Span {
 
 struct Comparison<'a> {
     server: &'a Postgres,
-    source: Source<'a>,
+    leader: LeaderWal<'a>,
     control: &'a OperationControl,
     files: WalFiles,
     /// The local timeline.
@@ -52,7 +45,7 @@ struct Comparison<'a> {
 }
 
 /// Blocks the thread. The local server is stopped, or a standby that receives no WAL.
-pub fn compare_wal(
+pub async fn compare_wal(
     server: &Postgres,
     from: &Upstream,
     data: &ControlData,
@@ -60,26 +53,27 @@ pub fn compare_wal(
     control: &OperationControl,
 ) -> Outcome<WalComparison> {
     // The local end is read first, so that WAL from the leader cannot exceed the leader's position.
-    let (timeline, end) = standby_wal_end_without_position(&server.options, data)?;
-    let source = Source::new(server, from)?;
-    let leader = match source.checked_state(data.system_id, control) {
-        Err(OperationError::Failed(cause)) => return Err(cause.or_hint(SOURCE_HINT).into()),
-        other => other?,
+    // A former primary may have restored segments of a later timeline that does not continue its own.
+    let (timeline, end) = match data.was_primary {
+        true => own_timeline_end(&server.options, data)?,
+        false => standby_wal_end_without_position(&server.options, data)?,
     };
+    let leader = LeaderWal::query(server, from).await?;
+    if leader.end.system_id != data.system_id {
+        bail!("{} belongs to a different cluster", from.member);
+    }
     let history = timeline_files::history(&server.options.data_dir, timeline);
     let comparison = Comparison {
         server,
-        source,
         control,
         files: WalFiles::of(&server.options)?,
         timeline,
         ours: spans(&history, timeline, end),
-        theirs: spans(&leader.history, Timeline(leader.timeline()), leader.flushed),
+        theirs: spans(&leader.history, leader.end.timeline, leader.end.flushed),
+        leader,
     };
     let (ours, theirs) = (&comparison.ours, &comparison.theirs);
-    // A base backup has the control file of a primary, but has written no WAL of its own.
-    let is_backup = server.options.data_dir.join("backup_label").exists();
-    let last = comparison.last_common(is_suspect && !is_backup)?;
+    let last = comparison.last_common(is_suspect)?;
     let fork = ours[last].end.min(theirs[last].end);
     let is_reused = |own: &Span| theirs.iter().any(|it| it.timeline == own.timeline);
     let exceeds_leader = last + 1 == theirs.len() && fork < ours[last].end;
@@ -109,7 +103,7 @@ impl Comparison<'_> {
         // The first timeline is that of initdb, which the system identifier makes unique.
         for (index, (ours, theirs)) in common.into_iter().enumerate().skip(1).rev() {
             let is_presumed_equal = !is_suspect || ours.timeline != self.timeline;
-            let is_equal = self.is_equal(ours.begin..ours.end.min(theirs.end))?;
+            let is_equal = self.is_equal(ours.timeline, ours.begin..ours.end.min(theirs.end))?;
             if is_equal.unwrap_or(is_presumed_equal) {
                 return Ok(index);
             }
@@ -118,14 +112,14 @@ impl Comparison<'_> {
     }
 
     /// `None` if one of the servers has removed each sample.
-    fn is_equal(&self, wal: Range<Lsn>) -> Outcome<Option<bool>> {
+    fn is_equal(&self, timeline: Timeline, wal: Range<Lsn>) -> Outcome<Option<bool>> {
         let last = Lsn(wal.end.0.saturating_sub(1));
         let last_segment = self.files.begin_of(self.files.number_at(last));
         let tail = last_segment.max(Lsn(wal.end.0.saturating_sub(SAMPLE_BYTES)));
         let mut results = Vec::new();
         for from in [wal.start, tail.max(wal.start)] {
             if let Some(sample) = self.sample(from..wal.end) {
-                results.extend(self.is_sample_equal(sample)?);
+                results.extend(self.is_sample_equal(timeline, sample)?);
             }
         }
         Ok(results.into_iter().min())
@@ -152,32 +146,18 @@ impl Comparison<'_> {
     }
 
     /// `None` if the leader has removed this WAL.
-    fn is_sample_equal(&self, sample: Range<Lsn>) -> Outcome<Option<bool>> {
+    fn is_sample_equal(&self, timeline: Timeline, sample: Range<Lsn>) -> Outcome<Option<bool>> {
         let number = self.files.number_at(sample.start);
         // The first segment of a timeline begins with a copy of its parent's WAL.
-        let name = |spans: &[Span]| {
-            let mut newest_first = spans.iter().rev();
-            let span = newest_first.find(|it| self.files.number_at(it.begin) <= number);
-            (self.files).name(span.map_or(Timeline(1), |it| it.timeline), number)
-        };
-        let offset = sample.start.0 % self.files.segment;
-        let mut bytes = vec![0; (sample.end.0 - sample.start.0) as usize];
-        let path = self.files.dir.join(name(&self.ours));
+        let mut newest_first = self.ours.iter().rev();
+        let span = newest_first.find(|it| self.files.number_at(it.begin) <= number);
+        let path = (self.files).path(span.map_or(Timeline(1), |it| it.timeline), number);
+        let mut ours = vec![0; (sample.end.0 - sample.start.0) as usize];
         File::open(&path)
-            .and_then(|file| file.read_exact_at(&mut bytes, offset))
+            .and_then(|file| file.read_exact_at(&mut ours, sample.start.0 % self.files.segment))
             .tried(|| format!("read {}", path.display()))?;
-        let file = format!("'pg_wal/{}'", name(&self.theirs));
-        // A recycled file has the position of an older segment.
-        let query = format!(
-            "SELECT 'digest', encode(sha256(pg_read_binary_file({file}, {offset}, {}, true)), 'hex') \
-             WHERE encode(pg_read_binary_file({file}, {POSITION_AT}, 8, true), 'hex') = '{}'",
-            bytes.len(),
-            hex(&self.files.begin_of(number).0.to_ne_bytes()),
-        );
-        let output = self.source.psql(&query, SAMPLE_TIMEOUT, self.control)?;
-        let theirs = output.lines().find_map(|it| it.strip_prefix("digest|"));
-        let ours = hex(digest(&SHA256, &bytes).as_ref());
-        Ok(theirs.filter(|it| !it.is_empty()).map(|it| it == ours))
+        let theirs = (self.leader).read(&self.files, timeline, &sample, self.control)?;
+        Ok(theirs.map(|it| it == ours))
     }
 
     /// False as well if part of the range is missing or damaged.
@@ -209,8 +189,4 @@ fn spans(history: &[HistoryRow], timeline: Timeline, end: Lsn) -> Vec<Span> {
         end,
     };
     ancestors.chain([(timeline, end)]).map(span).collect()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    Vec::from_iter(bytes.iter().map(|byte| format!("{byte:02x}"))).concat()
 }

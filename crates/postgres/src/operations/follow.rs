@@ -29,9 +29,9 @@ pub async fn follow(
     }
     control.check_cancelled()?;
     // A former primary may have been started outside pgherd with the signal file that pgherd wrote
-    // to hold it back.
-    if !has_signal_file(dir) {
-        config_files::set_standby_signal(server, dir, true)?;
+    // to hold it back. That of a former primary without an upstream changes when it gets one.
+    if !has_signal_file(dir) || (upstream.is_some() && dir.join("standby.signal").exists()) {
+        config_files::signal_standby(server, upstream.is_some())?;
     }
     let version = major_version(dir).unwrap_or(u32::MAX);
     if needs_restart("primary_conninfo", version) && !can_reload(server, upstream, version).await {

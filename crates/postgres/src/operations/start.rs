@@ -145,7 +145,7 @@ fn start_own_replica(
     if becomes_standby_leader(server, upstream) {
         ready_wal::archive_last(server, control)?;
     }
-    config_files::set_standby_signal(server, dir, true)?;
+    config_files::signal_standby(server, upstream.is_some())?;
     config_files::write(server, Recovery::Standby(upstream))?;
     // The first restartpoint would remove the WAL that a former primary has not archived.
     if !unarchived_wal::waiting(server).is_empty() {

@@ -114,7 +114,7 @@ impl ControlFile {
         let has_signal_file = exists("standby.signal")? || exists("recovery.signal")?;
         // pgherd itself wrote the signal file of such a former primary.
         let is_held_back_primary = state == ControlState::ShutDown && is_held_back(data_dir);
-        Ok(ControlData {
+        let mut control = ControlData {
             system_id: self.system_id()?,
             state,
             checkpoint_lsn: self.lsn("Latest checkpoint location")?,
@@ -123,6 +123,7 @@ impl ControlFile {
             min_recovery_lsn: self.lsn("Minimum recovery ending location")?,
             min_recovery_timeline: Timeline(self.number("Min recovery ending loc's timeline")?),
             standby_signal: has_signal_file && !is_held_back_primary,
+            was_primary: false,
             wal_end: None,
             major_version,
             rewindable: self.text("wal_log_hints setting")? == "on"
@@ -131,7 +132,13 @@ impl ControlFile {
             needs_reinitialization: false,
             has_duplicate_timeline: false,
             wal_extent: None,
-        })
+        };
+        control.was_primary = match has_signal_file && !is_held_back(data_dir) {
+            true => signal_is(data_dir, &former_primary_signal(control.wal_timeline())),
+            // Backup tools omit `postmaster.opts`, unlike a crash during an exclusive backup.
+            false => !exists("backup_label")? || exists("postmaster.opts")?,
+        };
+        Ok(control)
     }
 }
 
@@ -142,7 +149,19 @@ pub(crate) const HELD_BACK: &str =
     "pgherd: another member may lead, so this server must not take writes\n";
 
 fn is_held_back(data_dir: &Path) -> bool {
-    fs::read(data_dir.join("standby.signal")).is_ok_and(|text| text == HELD_BACK.as_bytes())
+    signal_is(data_dir, HELD_BACK)
+}
+
+/// The content of the `standby.signal` of a former primary that pgherd has started without an
+/// upstream. It keeps [`ControlData::was_primary`] across restarts, and a promotion removes it.
+pub(crate) fn former_primary_signal(timeline: Timeline) -> String {
+    format!(
+        "pgherd: this server was a primary on timeline {timeline}, and has had no upstream since\n"
+    )
+}
+
+fn signal_is(data_dir: &Path, content: &str) -> bool {
+    fs::read(data_dir.join("standby.signal")).is_ok_and(|text| text == content.as_bytes())
 }
 
 /// Does `standby.signal` or `recovery.signal` exist?

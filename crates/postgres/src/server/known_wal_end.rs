@@ -66,6 +66,7 @@ mod tests {
             min_recovery_lsn: Lsn(0),
             min_recovery_timeline: Timeline(0),
             standby_signal: false,
+            was_primary: true,
             wal_end: None,
             major_version: 15,
             rewindable: true,

@@ -10,7 +10,7 @@ use pgherd_sql_client::error::{SqlError, within};
 use pgherd_sql_client::startup::Walsender;
 use pgherd_types::{Lsn, ServerWal, SystemId, Timeline, err};
 use std::time::Duration;
-use tokio_postgres::{Client, SimpleQueryMessage};
+use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
 /// A replication connection to this node's server or to another one. It is closed on drop.
 pub(crate) struct Replication {
@@ -59,7 +59,7 @@ impl Replication {
     }
 
     /// Runs `IDENTIFY_SYSTEM`.
-    pub async fn identified(self) -> Result<Identified, SqlError> {
+    pub async fn identified(mut self) -> Result<Identified, SqlError> {
         within(
             STATEMENT_TIMEOUT,
             "response to IDENTIFY_SYSTEM",
@@ -68,28 +68,42 @@ impl Replication {
         .await
     }
 
-    async fn identify(self) -> Result<Identified, SqlError> {
-        let query = async {
-            self.client
-                .simple_query("IDENTIFY_SYSTEM")
-                .await
-                .map_err(failed)
-        };
-        let messages = tokio::select! {
-            response = query => response?,
-            ended = self.driver => {
-                return Err(SqlError::Unreachable(err!("replication connection closed: {ended:?}")));
-            }
-        };
-        let identified = |message: &SimpleQueryMessage| match message {
-            SimpleQueryMessage::Row(row) => Some(Identified {
+    async fn identify(&mut self) -> Result<Identified, SqlError> {
+        let identified = |row: SimpleQueryRow| {
+            Some(Identified {
                 system_id: row.get("systemid")?.parse().ok(),
                 timeline: row.get("timeline")?.parse().ok(),
                 position: row.get("xlogpos")?.parse().ok(),
-            }),
-            _ => None,
+            })
         };
-        Ok(messages.iter().find_map(identified).unwrap_or_default())
+        let row = self.query("IDENTIFY_SYSTEM").await?;
+        Ok(row.and_then(identified).unwrap_or_default())
+    }
+
+    async fn wal(&mut self) -> Result<ServerWal, SqlError> {
+        let identified = self.identify().await?;
+        let wal = || {
+            Some(ServerWal {
+                system_id: SystemId(identified.system_id?),
+                timeline: Timeline(identified.timeline?),
+                flushed: identified.position?,
+            })
+        };
+        wal().ok_or_else(|| SqlError::Unreachable(err!("invalid response to IDENTIFY_SYSTEM")))
+    }
+
+    /// The first row of the response.
+    async fn query(&mut self, command: &str) -> Result<Option<SimpleQueryRow>, SqlError> {
+        let messages = tokio::select! {
+            response = self.client.simple_query(command) => response.map_err(failed)?,
+            ended = &mut self.driver => {
+                return Err(SqlError::Unreachable(err!("replication connection closed: {ended:?}")));
+            }
+        };
+        Ok(messages.into_iter().find_map(|message| match message {
+            SimpleQueryMessage::Row(row) => Some(row),
+            _ => None,
+        }))
     }
 }
 
@@ -109,16 +123,28 @@ pub async fn wal_of(
     timeout: Duration,
 ) -> Result<ServerWal, SqlError> {
     let address = Address::Tcp(host, port);
-    let query = async { connect_to(server, &address).await?.identify().await };
-    let identified = within(timeout, "response to IDENTIFY_SYSTEM", query).await?;
-    let wal = || {
-        Some(ServerWal {
-            system_id: SystemId(identified.system_id?),
-            timeline: Timeline(identified.timeline?),
-            flushed: identified.position?,
-        })
+    let query = async { connect_to(server, &address).await?.wal().await };
+    within(timeout, "response to IDENTIFY_SYSTEM", query).await
+}
+
+/// The end of the WAL on another member's server, and the history file of its timeline.
+pub(crate) async fn wal_and_history(
+    server: &Postgres,
+    host: &str,
+    port: u16,
+) -> Result<(ServerWal, String), SqlError> {
+    let mut connection = connect_to(server, &Address::Tcp(host.to_owned(), port)).await?;
+    let query = async {
+        let wal = connection.wal().await?;
+        let command = format!("TIMELINE_HISTORY {}", wal.timeline);
+        let row = match wal.timeline {
+            Timeline(1) => None,
+            _ => connection.query(&command).await?,
+        };
+        let history = row.as_ref().and_then(|it| it.try_get("content").ok()?);
+        Ok((wal, history.unwrap_or_default().to_owned()))
     };
-    wal().ok_or_else(|| SqlError::Unreachable(err!("invalid response to IDENTIFY_SYSTEM")))
+    within(STATEMENT_TIMEOUT, "timeline history", query).await
 }
 
 fn failed(error: tokio_postgres::Error) -> SqlError {

@@ -1,7 +1,7 @@
 use crate::Observation;
 use crate::testing::*;
 use core::time::Duration;
-use pgherd_types::{HistoryRow, Lsn, OperationEnd, Timeline, WalComparison};
+use pgherd_types::{HistoryRow, Instant, Lsn, OperationEnd, Timeline, WalComparison};
 
 const fn result(has_duplicate_id: bool, is_disposable: bool) -> WalComparison {
     WalComparison {
@@ -26,6 +26,14 @@ fn former_primary(timeline: u32, end: u64) -> Case {
                 ..HistoryRow::of_switch(Timeline(2), Lsn(2000))
             })
         })
+}
+
+/// The same server on timeline 2, started as a standby without an upstream.
+fn standby() -> Case {
+    former_primary(2, 1500)
+        .with_control(|c| c.standby_signal = true)
+        .running(server(true))
+        .with_server(|s| (s.timeline, s.streaming, s.upstream) = (Some(Timeline(2)), false, None))
 }
 
 fn with_policy(case: Case, use_pg_rewind: Option<bool>, replace: bool) -> Case {
@@ -102,16 +110,6 @@ fn a_promotion_that_the_history_records_needs_no_comparison() {
 
 #[test]
 fn a_former_primary_that_runs_as_a_standby_is_compared_before_it_streams() {
-    let standby = || {
-        let case = former_primary(2, 1500);
-        let stopped = case.postgres.clone();
-        case.with_view(|v| v.lineage.server_observed(&stopped))
-            .with_control(|c| c.standby_signal = true)
-            .running(server(true))
-            .with_server(|s| {
-                (s.timeline, s.streaming, s.upstream) = (Some(Timeline(2)), false, None)
-            })
-    };
     let promoting = standby().with_member("b", |doc| doc.timeline = None);
     check(promoting, "Hold", "ComparingWal");
     check(standby(), "Start CompareWal", "ComparingWal");
@@ -122,28 +120,48 @@ fn a_former_primary_that_runs_as_a_standby_is_compared_before_it_streams() {
 }
 
 #[test]
-fn without_a_comparison_a_suspect_may_follow_the_leader_but_is_not_discarded() {
-    for (end, is_pruned, reason) in [
-        (1500, false, "StartingAsSecondary"),
-        (3000, false, "ComparingWal"),
-        (3000, true, "Rewinding"),
-    ] {
-        let case = with_policy(former_primary(2, end), Some(true), true).with_cluster(|c| {
-            c.history
-                .as_mut()
-                .unwrap()
-                .retain(|it| !is_pruned || it.timeline.0 > 1)
-        });
-        let (mut view, mut now) = case.build();
-        for _ in 0..3 {
+fn a_former_primary_is_neither_started_nor_repaired_while_the_comparison_fails() {
+    for end in [1500, 3000] {
+        let (mut view, mut now) = with_policy(former_primary(2, end), Some(true), true).build();
+        for _ in 0..10 {
             let decision = crate::decide(&view, now);
-            assert_eq!(decision.reason.id(), "ComparingWal");
+            assert_eq!(name_of(&decision.role), "Start CompareWal");
             view.dispatched(&decision, now);
             let id = view.operation.as_ref().unwrap().id;
             let end = OperationEnd::Failed("connection refused".into());
             view.apply(Observation::OperationFinished { id, end }, now);
-            now.mono = now.mono + Duration::from_secs(4);
+            assert_eq!(crate::decide(&view, now).reason.id(), "WaitingBeforeRetry");
+            view.ended.as_mut().unwrap().at = Instant::default();
+            now.mono = now.mono + Duration::from_millis(1);
         }
-        assert_eq!(crate::decide(&view, now).reason.id(), reason, "{end}");
     }
+}
+
+#[test]
+fn an_unverified_former_primary_gets_no_upstream_without_the_dcs_or_in_maintenance_mode() {
+    let without_dcs = |case: Case| {
+        let (mut view, now) = case.build();
+        view.apply(Observation::DcsLost { since: now.mono }, now);
+        name_of(&crate::decide(&view, now).role)
+    };
+    assert_eq!(without_dcs(standby()), "Hold");
+    let verified = compared(standby(), result(false, false));
+    assert_eq!(without_dcs(verified), "Start Follow");
+    let (view, now) = standby().with_view(|v| v.settings.pause = true).build();
+    assert_eq!(name_of(&crate::decide(&view, now).role), "Hold");
+}
+
+#[test]
+fn a_base_backup_is_started_as_a_standby_without_a_comparison() {
+    for wal_end in [None, Some(Lsn(3000))] {
+        let backup =
+            former_primary(4, 0).with_control(|c| (c.was_primary, c.wal_end) = (false, wal_end));
+        check(backup, "Start StartReplica", "StartingAsSecondary");
+    }
+}
+
+#[test]
+fn a_copy_that_is_newer_than_the_leaders_published_position_has_not_diverged() {
+    let copy = compared(former_primary(4, 3000), result(false, false));
+    check(copy, "Start StartReplica", "StartingAsSecondary");
 }

@@ -81,6 +81,16 @@ pub(crate) fn standby_wal_end_without_position(
     end_after(options, control.wal_timeline(), begin, replayed)
 }
 
+/// The end of the WAL on the timeline of the control file, regardless of later ones.
+pub(crate) fn own_timeline_end(
+    options: &PostgresOptions,
+    control: &ControlData,
+) -> Result<(Timeline, Lsn)> {
+    let (timeline, begin) = (control.wal_timeline(), begin(options, control)?);
+    let end = last_record_end(&WalFiles::of(options)?, timeline, begin)?;
+    Ok((timeline, end.unwrap_or(begin)))
+}
+
 /// The end of the WAL in a data directory whose server is stopped or in crash recovery.
 pub fn wal_end_on_disk(options: &PostgresOptions) -> Result<(Timeline, Lsn)> {
     match observe_data_directory(options) {
