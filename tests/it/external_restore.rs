@@ -4,6 +4,7 @@
 use crate::scenario::*;
 use crate::support::*;
 use pgherd_testkit::node::{Node, command};
+use pgherd_testkit::unmanaged::base_backup;
 use serde_json::json;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -107,6 +108,29 @@ impl Restore {
         insert_rows(&self.cluster.nodes[0], 11..=12);
     }
 
+    /// The agent makes the data directory a standby's, and leaves the election to the first member.
+    fn start_second_without_leader(&mut self) {
+        let second = &mut self.cluster.nodes[1];
+        second.add_section("tags: {nofailover: true}");
+        second.start();
+        await_query(second, "SELECT pg_is_in_recovery()");
+    }
+
+    fn await_reinit_request(&self) {
+        eventually(PATIENCE, "the member key names pgherd reinit", || {
+            needs_reinit(&self.cluster, 1).then_some(())
+        });
+    }
+
+    /// The second member has committed the row -1 on its own timeline.
+    fn assert_commit_is_kept(&mut self) {
+        self.await_reinit_request();
+        let second = &mut self.cluster.nodes[1];
+        second.terminate();
+        assert_no_reason(second, 0, &["Following", "ChangingUpstream"]);
+        assert!(rows_while_down(second).contains(&-1));
+    }
+
     fn rejoin(&mut self, reason: &str) {
         self.cluster.nodes[1].start();
         self.await_rejoined(reason);
@@ -130,12 +154,11 @@ impl Restore {
         }});
         configure(cluster, policy);
         cluster.nodes[1].start();
-        eventually(PATIENCE, "the member key names pgherd reinit", || {
-            needs_reinit(cluster, 1).then_some(())
-        });
-        cluster.nodes[1].terminate();
+        self.await_reinit_request();
+        let second = &mut self.cluster.nodes[1];
+        second.terminate();
         let repairs = ["Rewinding", "ReplacingDiverged", "StartingAsSecondary"];
-        assert_no_reason(&cluster.nodes[1], 0, &repairs);
+        assert_no_reason(second, 0, &repairs);
     }
 }
 
@@ -231,25 +254,17 @@ fn a_duplicate_timeline_stays_protected_across_restarts_and_is_never_promoted() 
     let mut restore = Restore::prepare();
     restore.promote(0, "off", &["CREATE TABLE other ()"]);
     restore.promote(1, "off", &["INSERT INTO ledger VALUES (-1)"]);
-    // Without a leader, the agent makes the data directory a standby's.
-    let second = &mut restore.cluster.nodes[1];
-    second.add_section("tags: {nofailover: true}");
-    second.start();
-    await_query(second, "SELECT pg_is_in_recovery()");
+    restore.start_second_without_leader();
     restore.start_leader();
+    restore.await_reinit_request();
     let cluster = &mut restore.cluster;
-    let await_report = |cluster: &Cluster| {
-        eventually(PATIENCE, "the member key names pgherd reinit", || {
-            needs_reinit(cluster, 1).then_some(())
-        });
-    };
-    await_report(cluster);
     cluster.nodes[1].terminate();
     cluster.nodes[0].terminate();
 
     edit_config_file(&cluster.nodes[1], "nofailover: true", "nofailover: false");
     cluster.nodes[1].start();
-    await_report(cluster);
+    restore.await_reinit_request();
+    let cluster = &mut restore.cluster;
     assert_eq!(member_key(cluster, 1)["state"], "stopped");
     cluster.nodes[0].start();
     assert_eq!(cluster.await_primary(), 0);
@@ -278,10 +293,89 @@ fn a_member_that_starts_before_the_leader_detects_the_same_id_before_it_streams(
     let mut restore = Restore::prepare();
     restore.promote(0, "off", &["CREATE TABLE other ()"]);
     restore.promote(1, "off", &[]);
-    let second = &mut restore.cluster.nodes[1];
-    second.add_section("tags: {nofailover: true}");
-    second.start();
-    await_query(second, "SELECT pg_is_in_recovery()");
+    restore.start_second_without_leader();
     restore.start_leader();
     restore.await_rejoined("ReplacingDiverged");
+}
+
+#[test]
+fn the_first_election_does_not_stream_from_a_duplicate_timeline() {
+    let mut restore = Restore::prepare();
+    restore.promote(0, "off", &[]);
+    restore.promote(1, "off", &["INSERT INTO ledger VALUES (-1)"]);
+    restore.start_second_without_leader();
+    restore.start_leader();
+    restore.assert_commit_is_kept();
+    assert_no_reason(&restore.cluster.nodes[0], 0, &["CatchingUp"]);
+}
+
+#[test]
+fn a_duplicate_timeline_is_detected_after_a_restart_and_without_the_rewind_role() {
+    let mut restore = Restore::prepare();
+    restore.promote(1, "off", &["INSERT INTO ledger VALUES (-1)"]);
+    restore.promote(0, "off", &["CREATE TABLE other ()"]);
+    let rewind = "  authentication:\n    rewind: {username: missing, password: unknown}\n";
+    edit_config_file(&restore.cluster.nodes[1], "  authentication:\n", rewind);
+    restore.start_second_without_leader();
+    restore.cluster.nodes[1].terminate();
+    restore.start_leader();
+    restore.cluster.nodes[1].start();
+    restore.assert_commit_is_kept();
+}
+
+#[test]
+fn the_archive_does_not_overwrite_the_wal_of_a_duplicate_timeline() {
+    let mut restore = Restore::prepare();
+    restore.promote(1, "off", &["INSERT INTO ledger VALUES (-1)"]);
+    assert_eq!(restore.promote(0, "on", &["CREATE TABLE other ()"]), 2);
+    restore.start_second_without_leader();
+    restore.start_leader();
+    restore.assert_commit_is_kept();
+}
+
+#[test]
+fn a_member_is_elected_although_the_archive_has_a_later_promotion() {
+    let mut restore = Restore::prepare();
+    assert_eq!(restore.promote(0, "on", &[]), 2);
+    assert_eq!(restore.promote(1, "on", &[]), 3);
+    restore.start_leader();
+    assert_eq!(timeline(&restore.cluster.nodes[0]), 4);
+    assert_no_reason(&restore.cluster.nodes[0], 0, &["StartFailedReleasing"]);
+    restore.rejoin("Rewinding");
+}
+
+#[test]
+fn a_standby_follows_the_leader_although_the_archive_has_a_later_promotion() {
+    let mut restore = Restore::prepare();
+    assert_eq!(timeline(restore.recover(0, "promote", "on")), 2);
+    let history = restore.archive.join("00000002.history");
+    eventually(PATIENCE, "the promotion is archived", || {
+        history.exists().then_some(())
+    });
+    assert_eq!(restore.promote(1, "on", &[]), 3);
+    restore.start_leader();
+    restore.rejoin("Rewinding");
+    let cluster = &restore.cluster;
+    cluster.run(0, &["switchover", "test", "--force", "--candidate", "pg2"]);
+    assert_eq!(cluster.await_primary(), 1);
+    assert_eq!(timeline(&cluster.nodes[1]), 4);
+    insert_rows(&cluster.nodes[1], 21..=22);
+    await_query(&cluster.nodes[0], "SELECT max(id) = 22 FROM ledger");
+}
+
+#[test]
+fn a_base_backup_without_a_signal_file_joins_as_a_standby() {
+    for wal_method in ["--wal-method=stream", "--wal-method=none"] {
+        let mut cluster = Cluster::prepare(2, options());
+        cluster.nodes[0].start();
+        cluster.await_primary();
+        let (leader, copy) = (&cluster.nodes[0], &cluster.nodes[1]);
+        leader.sql("CREATE TABLE ledger (id bigint PRIMARY KEY)");
+        base_backup(copy, leader, "backup", wal_method);
+        cluster.nodes[1].start();
+        cluster.nodes[1].await_reason(0, "Following");
+        insert_rows(&cluster.nodes[0], 1..=3);
+        await_query(&cluster.nodes[1], "SELECT max(id) = 3 FROM ledger");
+        assert_no_reason(&cluster.nodes[1], 0, &["Diverged", "ComparingWal"]);
+    }
 }

@@ -22,12 +22,17 @@ pub fn start_primary(node: &Node) {
 /// Clones the primary with `pg_basebackup -R` and starts the standby, which streams without a
 /// replication slot.
 pub fn start_standby(node: &Node, primary: &Node, application_name: &str) {
+    base_backup(node, primary, application_name, "-R");
+    start(node);
+}
+
+/// Runs `pg_basebackup` with this option into the node's data directory.
+pub fn base_backup(node: &Node, primary: &Node, application_name: &str, option: &str) {
     run(client(node, "pg_basebackup")
-        .args(["-R", "--checkpoint=fast", "--no-sync", "-d"])
+        .args([option, "--checkpoint=fast", "--no-sync", "-d"])
         .arg(replication_conninfo(primary, application_name))
         .arg("-D")
         .arg(node.data_dir()));
-    start(node);
 }
 
 /// Connects to the primary's `connect_address`, as the members do.
