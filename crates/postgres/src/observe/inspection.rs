@@ -35,26 +35,25 @@ pub async fn inspect(
     let work = async {
         let session = Session::open(options, &address, STATEMENT_TIMEOUT).await?;
         let server = running_server(&session).await?;
+        let archiver = stuck_archiver(&session).await?;
         let limits = (server.in_recovery, deadline);
         let mut host = passive::check(&session, (options, &address), &config, limits).await?;
-        host.findings.extend(failing_archiver(&session).await?);
+        host.findings.extend(archiver);
         Ok((server, host))
     };
     within(budget + GRACE_PERIOD, "response", work).await
 }
 
 /// A single failure that the next attempt corrects is not reported.
-async fn failing_archiver(session: &Session) -> Result<Option<Finding>, SqlError> {
+async fn stuck_archiver(session: &Session) -> Result<Option<Finding>, SqlError> {
     let query = format!(
-        "SELECT failed_file FROM ({ARCHIVE_BACKLOG}) AS backlog \
-         WHERE failed_file IS NOT NULL AND age_s >= {}",
+        "SELECT COALESCE('failing at file ' || failed_file, 'stalled') \
+         FROM ({ARCHIVE_BACKLOG}) AS backlog WHERE is_stuck AND age_s >= {}",
         ARCHIVE_COMMAND_FAILING.delay_s
     );
-    let file = session.column(&query).await?.pop();
-    Ok(file.map(|file| {
-        let error = err!("WAL archiving is failing at file {file}");
-        Finding::new(&ARCHIVE_COMMAND_FAILING, "", error)
-    }))
+    let state = session.column(&query).await?.pop();
+    let error = state.map(|state| err!("WAL archiving is {state}"));
+    Ok(error.map(|error| Finding::new(&ARCHIVE_COMMAND_FAILING, "", error)))
 }
 
 async fn running_server(session: &Session) -> Result<RunningServer, SqlError> {

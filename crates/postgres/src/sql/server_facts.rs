@@ -7,12 +7,15 @@ use pgherd_types::err;
 use serde::Deserialize;
 
 /// `pg_stat_archiver` does not count a command that hangs, is missing or is killed, so the age of
-/// the waiting files is checked too.
+/// the waiting files is checked too. `is_stuck` means that the last attempt has failed, or that none
+/// has succeeded for a minute.
 pub const ARCHIVE_BACKLOG: &str = "\
     SELECT ready.files, ready.age_s, \
-        CASE WHEN last_failed_time > COALESCE(last_archived_time, '-infinity') \
-            THEN last_failed_wal END AS failed_file, last_archived_time \
-    FROM pg_catalog.pg_stat_archiver, ( \
+        CASE WHEN has_failed THEN last_failed_wal END AS failed_file, \
+        has_failed OR ready.age_s > 60 \
+            AND (last_archived_time > now() - interval '1 minute') IS NOT TRUE AS is_stuck \
+    FROM pg_catalog.pg_stat_archiver, \
+        COALESCE(last_failed_time > COALESCE(last_archived_time, '-infinity'), false) AS has_failed, ( \
         SELECT count(*) AS files, extract(epoch FROM now() - min(modification))::bigint AS age_s \
         FROM pg_catalog.pg_ls_archive_statusdir() WHERE name LIKE '%.ready') AS ready \
     WHERE ready.files > 0 AND (current_setting('archive_mode') = 'always' \
@@ -32,9 +35,8 @@ SELECT json_build_object(
       'scram', CASE WHEN part[1] = 'SCRAM-SHA-256' THEN json_build_object('iterations', part[2],
         'salt', encode(decode(part[3], 'base64'), 'hex'), 'stored_key', encode(decode(part[4], 'base64'), 'hex')) END)
     FROM pg_authid, regexp_split_to_array(rolpassword, '[$:]') AS part WHERE rolname IN ({roles})),
-  'archiver_is_stuck', EXISTS (SELECT FROM ({backlog}) AS backlog WHERE failed_file IS NOT NULL
-        OR age_s > 60 AND (last_archived_time > now() - interval '1 minute') IS NOT TRUE),
-    'slots', ARRAY(SELECT slot_name FROM pg_replication_slots),
+  'archiver_is_stuck', EXISTS (SELECT FROM ({backlog}) AS backlog WHERE is_stuck),
+  'slots', ARRAY(SELECT slot_name FROM pg_replication_slots),
   'allowed_plugins', (SELECT current_setting('output_plugin_libraries', true) WHERE NOT EXISTS
     (SELECT FROM pg_db_role_setting WHERE setconfig::text LIKE '%output_plugin_libraries=%')),
   'checkpoint', (SELECT json_build_object('location', checkpoint_lsn,
@@ -55,7 +57,7 @@ pub(crate) struct ServerFacts {
     /// The rules that admit TCP connections.
     pub access_rules: Vec<AccessRule>,
     pub roles: Vec<Role>,
-    /// A file is waiting, and the last attempt has failed or none has succeeded for a minute.
+    /// See [`ARCHIVE_BACKLOG`].
     pub archiver_is_stuck: bool,
     pub slots: Vec<String>,
     /// `None` if this release has no such list, or if the list depends on the role or database.

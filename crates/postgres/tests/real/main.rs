@@ -9,6 +9,7 @@ mod encryption;
 mod failed_attempts;
 mod faults;
 mod files;
+mod inspection;
 mod libpq;
 mod life;
 mod long_commands;
