@@ -10,9 +10,11 @@ use pgherd_assessment::patroni::{self, Inspection, Observations};
 use pgherd_conditions::Finding;
 use pgherd_dynamic_config::DynamicConfig;
 use pgherd_node_config::NodeSettings;
+use pgherd_postgres::Extent;
 use pgherd_types::{
     Cluster, Condition, Error, Member, MemberName, Result, Severity, StoreDescription, err,
 };
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,8 +29,8 @@ pub struct Reader<'a> {
     pub store: &'static str,
     /// The configuration of a member, which has the credentials for SQL.
     pub node: Option<&'a NodeSettings>,
-    /// The time for visiting the databases of a member.
-    pub budget: Duration,
+    /// The members are checked concurrently, and their progress is added up.
+    pub extent: Extent<'a>,
 }
 
 pub struct Reading {
@@ -40,7 +42,20 @@ pub struct Reading {
 impl Reader<'_> {
     pub async fn read(&self, cluster: &Cluster) -> Reading {
         let running = patroni::members(cluster).filter(|it| it.doc.is_running());
-        let results = running.map(async |it| (it.name.clone(), self.inspect(it).await));
+        let counts = RefCell::new(BTreeMap::new());
+        let results = running.map(async |member| {
+            let Extent::Complete(progress) = self.extent else {
+                return (member.name.clone(), self.inspect(member, self.extent).await);
+            };
+            let add_up = |visited: usize, total: usize| {
+                let mut counts = counts.borrow_mut();
+                counts.insert(member.name.clone(), (visited, total));
+                let visited = counts.values().map(|it| it.0).sum();
+                progress(visited, counts.values().map(|it| it.1).sum());
+            };
+            let result = self.inspect(member, Extent::Complete(&add_up)).await;
+            (member.name.clone(), result)
+        });
         let (survey, results) = join(self.survey(cluster), join_all(results)).await;
         let (mut inspections, mut unchecked) = (BTreeMap::new(), BTreeMap::new());
         for (name, result) in results {
@@ -98,7 +113,11 @@ impl Reader<'_> {
     }
 
     /// Also returns why databases could not be checked.
-    async fn inspect(&self, member: &Member) -> Result<(Inspection, Option<Error>)> {
+    async fn inspect(
+        &self,
+        member: &Member,
+        extent: Extent<'_>,
+    ) -> Result<(Inspection, Option<Error>)> {
         let node = self.node.ok_or_else(|| {
             err!(
                 "the configuration has no credentials for PostgreSQL",
@@ -111,7 +130,7 @@ impl Reader<'_> {
             None => return Err(err!("its member key has no conn_url")),
         };
         let options = pgherd_agent::wire::postgres_options(node);
-        let inspected = pgherd_postgres::inspect(&options, endpoint, self.budget).await;
+        let inspected = pgherd_postgres::inspect(&options, endpoint, extent).await;
         let (server, host) = inspected.map_err(|cause| {
             let user = &node.postgresql.superuser.username;
             err!(

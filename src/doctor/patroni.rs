@@ -2,16 +2,15 @@
 //! agent, and answer the questions of `status`.
 
 use super::members::Api;
+use super::postgresql::{show_progress, show_status_line};
 use super::{Diagnosis, Node, Report, failover, migration};
 use crate::patroni_cluster::{Reader, Reading};
 use pgherd_api::summary::{Answer, Problem, Summary};
 use pgherd_api_client::printable;
 use pgherd_node_config::NodeSettings;
+use pgherd_postgres::Extent;
 use pgherd_postgres::conditions::ARCHIVE_COMMAND_FAILING;
 use pgherd_types::{Cluster, MemberName, err};
-use std::time::Duration;
-
-const DATABASES_BUDGET: Duration = Duration::from_secs(600);
 
 /// Whether the keys show that this member runs Patroni. Without its key, the other members decide.
 pub fn manages(settings: &NodeSettings, cluster: &Cluster) -> bool {
@@ -31,12 +30,13 @@ pub async fn check(node: &Node<'_>, api: &Api, cluster: &Cluster, report: &mut R
         scope: &settings.scope,
         store: settings.dcs.product(),
         node: Some(settings),
-        budget: DATABASES_BUDGET,
+        extent: Extent::Complete(&show_progress),
     };
     let Reading {
         observations,
         unchecked,
     } = reader.read(cluster).await;
+    show_status_line("");
     if !cluster.members.contains_key(&settings.name) {
         check_absence(node, report);
     }

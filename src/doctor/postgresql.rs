@@ -6,15 +6,12 @@ use pgherd_assessment::operation_progress::pauses_writes;
 use pgherd_conditions::Finding;
 use pgherd_node_config::DatabaseCredentials;
 use pgherd_postgres::conditions::PASSWORD_INVALID;
-use pgherd_postgres::{cached_config, check_host, check_server, state_dir_for};
+use pgherd_postgres::{Extent, cached_config, check_host, check_server, state_dir_for};
 use pgherd_sql_client::client::{ClientConnection, ClientLogin};
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Cluster, err};
 use std::io::{IsTerminal, Write};
-use std::time::Duration;
 use tokio_postgres::error::SqlState;
-
-const HOST_CHECK_BUDGET: Duration = Duration::from_secs(600);
 
 pub async fn check(node: &Node<'_>, cluster: Option<&Cluster>, report: &mut Report) {
     if cluster.is_some_and(pauses_writes) {
@@ -151,12 +148,11 @@ async fn check_own_server(node: &Node<'_>, cluster: Option<&Cluster>, report: &m
 }
 
 async fn check_databases(node: &Node<'_>, report: &mut Report) -> Vec<Finding> {
-    let host = check_host(&node.options, HOST_CHECK_BUDGET, &show_progress).await;
+    let host = check_host(&node.options, Extent::Complete(&show_progress)).await;
     show_status_line("");
     match host {
         Ok(host) => {
-            let late = (host.report.is_incomplete).then(|| err!("there are too many databases"));
-            for cause in host.failures.iter().chain(&late) {
+            for cause in &host.failures {
                 report.skip("databases", cause);
             }
             host.findings
@@ -168,12 +164,12 @@ async fn check_databases(node: &Node<'_>, report: &mut Report) -> Vec<Finding> {
     }
 }
 
-fn show_progress(checked: usize, total: usize) {
+pub fn show_progress(checked: usize, total: usize) {
     show_status_line(&format!("Checking databases: {checked} of {total}"));
 }
 
 /// Replaces the current line of a terminal. Scripts see nothing.
-fn show_status_line(text: &str) {
+pub fn show_status_line(text: &str) {
     const WIDTH: usize = 40;
     let mut stderr = std::io::stderr();
     if stderr.is_terminal() {

@@ -45,7 +45,7 @@ pub use data_dir::in_place::kept::discard as discard_kept_data;
 pub use data_dir::tool::words as command_words;
 pub use data_dir::wal::segment_check::run_if_requested as check_restored_segment;
 pub use data_dir::wal::wal_end::{WAL_SEARCH_TIMEOUT, wal_end, wal_end_on_disk};
-pub use observe::host_check::{HostCheck, HostResult, check_host, find_unlogged_tables};
+pub use observe::host_check::{Extent, HostCheck, HostResult, check_host, find_unlogged_tables};
 pub use observe::inspection::inspect;
 pub use observe::requirements::{REQUIREMENT_KINDS, missing_requirements};
 pub use observe::server_check::{ServerCheck, check_server};

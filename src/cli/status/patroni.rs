@@ -8,7 +8,7 @@ use pgherd_api::summary::{Advice, Summary};
 use pgherd_assessment::patroni;
 use pgherd_dynamic_config::DynamicConfig;
 use pgherd_node_config::NodeSettings;
-use pgherd_postgres::missing_requirements;
+use pgherd_postgres::{Extent, missing_requirements};
 use pgherd_types::{Cluster, Error, MemberName, Result, bail, err};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,7 +24,7 @@ pub async fn summary(session: &Session<'_>, scope: &str, cluster: &Cluster) -> R
         scope,
         store: session.dcs_name(),
         node: node.as_ref(),
-        budget: DATABASES_BUDGET,
+        extent: Extent::Within(DATABASES_BUDGET),
     };
     let mut cluster = cluster.clone();
     if let Some((node, file)) = node.as_ref().zip(session.file()) {

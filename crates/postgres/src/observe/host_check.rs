@@ -22,6 +22,7 @@ use pgherd_conditions::Finding;
 use pgherd_postmaster::find_postmaster;
 use pgherd_process::runs_replaced_binary;
 use pgherd_process::task::spawn_blocking;
+use pgherd_sql_client::connection::Address;
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Error, HostReport, err};
 use profile::Profile;
@@ -34,6 +35,25 @@ use std::time::{Duration, Instant, SystemTime};
 /// A complete check spends most of its time waiting for new backends. More sessions could exhaust
 /// the connections that are reserved for superusers.
 const COMPLETE_CHECK_SESSIONS: usize = 3;
+
+/// How many of the databases a check visits.
+#[derive(Clone, Copy)]
+pub enum Extent<'a> {
+    /// As many as this time allows.
+    Within(Duration),
+    /// All of them, unless the server stops responding. The function receives the number of visited
+    /// databases, and their total.
+    Complete(&'a dyn Fn(usize, usize)),
+}
+
+impl Extent<'_> {
+    pub(super) const fn budget(self) -> Option<Duration> {
+        match self {
+            Self::Within(budget) => Some(budget),
+            Self::Complete(_) => None,
+        }
+    }
+}
 
 #[derive(Debug, Default)]
 pub struct HostCheck {
@@ -61,12 +81,13 @@ struct Visit {
 
 impl Visit {
     async fn record(&mut self, result: Result<Scan, SqlError>) {
-        (self.at, self.failure) = (Some(Instant::now()), None);
         // The first session since the server's start has written `pg_internal.init`.
         let directory = self.directory.clone();
         self.modified_at = spawn_blocking(move || modified_at(&directory))
             .await
             .unwrap_or_default();
+        // After the last await, so that a canceled visit does not count.
+        (self.at, self.failure) = (Some(Instant::now()), None);
         match result {
             Ok(scan) => (self.scan, self.has_changed) = (scan, false),
             Err(cause) => self.failure = Some(cause),
@@ -82,17 +103,13 @@ pub struct HostResult {
     pub failures: Vec<Error>,
 }
 
-/// Runs the agent's check in another process, which needs no running agent. `progress` receives the
-/// number of visited databases, and their total.
+/// Runs the agent's check in another process, which needs no running agent.
 pub async fn check_host(
     options: &PostgresOptions,
-    budget: Duration,
-    progress: &dyn Fn(usize, usize),
+    extent: Extent<'_>,
 ) -> Result<HostResult, SqlError> {
     let config = cache_file::cached_config(options);
-    HostCheck::default()
-        .run(options, &config, budget, COMPLETE_CHECK_SESSIONS, progress)
-        .await
+    HostCheck::default().run(options, &config, extent).await
 }
 
 /// Adds the unlogged tables of each database to `found`, the most recently modified database first.
@@ -143,7 +160,7 @@ impl HostCheck {
         server: &Postgres,
         budget: Duration,
     ) -> Result<HostResult, SqlError> {
-        self.run(&server.current(), &server.config(), budget, 1, &|_, _| ())
+        self.run(&server.current(), &server.config(), Extent::Within(budget))
             .await
     }
 
@@ -151,9 +168,7 @@ impl HostCheck {
         &mut self,
         options: &PostgresOptions,
         config: &ServerConfig,
-        budget: Duration,
-        sessions: usize,
-        progress: &dyn Fn(usize, usize),
+        extent: Extent<'_>,
     ) -> Result<HostResult, SqlError> {
         let address = session::address(options, config, options.use_unix_socket);
         let session = Session::open(options, &address, STATEMENT_TIMEOUT).await?;
@@ -171,28 +186,12 @@ impl HostCheck {
             (visit.directory, visit.modified_at) = (directory, modified_at);
             self.databases.insert(name, visit);
         }
-        let (end, mut visited) = (Instant::now() + budget, 0);
-        let crashes = &self.crashes;
-        let scan = async |name: String| {
-            let mut result = database::scan(&name, NEEDS, server, crashes).await;
-            // An object that is dropped concurrently fails only once.
-            if (result.as_ref()).is_ok_and(|scan| scan.defects().next().is_some()) {
-                result = database::scan(&name, NEEDS, server, crashes).await;
-            }
-            (name, result)
-        };
-        for (group, deadline) in self.order().into_iter().zip([end - budget / 2, end]) {
-            let names = group.into_iter().take_while(|_| Instant::now() < deadline);
-            let mut scans = stream::iter(names.map(&scan)).buffer_unordered(sessions);
-            while let Some((name, result)) = scans.next().await {
-                if result.is_err() {
-                    // A shutdown or a restart interrupts the pass, and says nothing about this database.
-                    session.column("SELECT 1").await?;
-                }
-                self.databases.entry(name).or_default().record(result).await;
-                visited += 1;
-                progress(visited, self.databases.len());
-            }
+        let start = Instant::now();
+        // The first group has half of the time.
+        for (names, divisor) in self.order().into_iter().zip([2, 1]) {
+            let deadline = extent.budget().map(|budget| start + budget / divisor);
+            self.visit(&names, NEEDS, &session, server, extent, deadline)
+                .await?;
         }
         let mut result = self.result(config, is_standby, restart_hint(options).await.as_deref());
         let failure = failure.map(|cause| err!("PostgreSQL's own libraries", source = cause));
@@ -200,6 +199,44 @@ impl HostCheck {
         result.findings.extend(altered.findings);
         result.report.altered = altered.published;
         Ok(result)
+    }
+
+    /// Each visit has its own timeout, and none begins after `deadline`. Fails if the server no
+    /// longer responds on `session`.
+    async fn visit(
+        &mut self,
+        names: &[String],
+        needs: &str,
+        session: &Session,
+        server: (&PostgresOptions, &Address),
+        extent: Extent<'_>,
+        deadline: Option<Instant>,
+    ) -> Result<(), SqlError> {
+        let (sessions, progress): (_, &dyn Fn(usize, usize)) = match extent {
+            Extent::Within(_) => (1, &|_, _| ()),
+            Extent::Complete(progress) => (COMPLETE_CHECK_SESSIONS, progress),
+        };
+        let crashes = &self.crashes;
+        let scan = async |name: String| {
+            let mut result = database::scan(&name, needs, server, crashes).await;
+            // An object that is dropped concurrently fails only once.
+            if (result.as_ref()).is_ok_and(|scan| scan.defects().next().is_some()) {
+                result = database::scan(&name, needs, server, crashes).await;
+            }
+            (name, result)
+        };
+        let has_time = |_: &String| deadline.is_none_or(|it| Instant::now() < it);
+        let scans = names.iter().cloned().take_while(has_time).map(&scan);
+        let mut scans = stream::iter(scans).buffer_unordered(sessions).enumerate();
+        while let Some((index, (name, result))) = scans.next().await {
+            if result.is_err() {
+                // A shutdown or a restart interrupts the pass, and says nothing about this database.
+                session.column("SELECT 1").await?;
+            }
+            self.databases.entry(name).or_default().record(result).await;
+            progress(index + 1, names.len());
+        }
+        Ok(())
     }
 
     /// The databases that have a defect or represent a need, and the others.

@@ -1,7 +1,7 @@
 //! Reads the state of a server that pgherd does not manage, for `status` and `doctor`. It changes
 //! nothing, and needs no access to the server's files.
 
-use super::host_check::{HostResult, passive};
+use super::host_check::{Extent, HostResult, passive};
 use super::{local_commits, monitoring_row};
 use crate::conditions::ARCHIVE_COMMAND_FAILING;
 use crate::config_files::cache_file::cached_config;
@@ -20,14 +20,13 @@ use tokio::time::Instant;
 /// For a server that stops responding after the connection was made.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// Connects with the superuser of `options`, to `endpoint` or else to the local server. `budget`
-/// limits the visits to the databases.
+/// Connects with the superuser of `options`, to `endpoint` or else to the local server.
 pub async fn inspect(
     options: &PostgresOptions,
     endpoint: Option<(String, u16)>,
-    budget: Duration,
+    extent: Extent<'_>,
 ) -> Result<(RunningServer, HostResult), SqlError> {
-    let (config, deadline) = (cached_config(options), Instant::now() + budget);
+    let (config, start) = (cached_config(options), Instant::now());
     let address = match endpoint {
         Some((host, port)) => Address::Tcp(host, port),
         None => session::address(options, &config, options.use_unix_socket),
@@ -36,12 +35,15 @@ pub async fn inspect(
         let session = Session::open(options, &address, STATEMENT_TIMEOUT).await?;
         let server = running_server(&session).await?;
         let archiver = stuck_archiver(&session).await?;
-        let limits = (server.in_recovery, deadline);
-        let mut host = passive::check(&session, (options, &address), &config, limits).await?;
+        let (target, limit) = ((options, &address), (extent, start));
+        let mut host = passive::check(&session, target, &config, server.in_recovery, limit).await?;
         host.findings.extend(archiver);
         Ok((server, host))
     };
-    within(budget + GRACE_PERIOD, "response", work).await
+    match extent.budget() {
+        Some(budget) => within(budget + GRACE_PERIOD, "response", work).await,
+        None => work.await,
+    }
 }
 
 /// A single failure that the next attempt corrects is not reported.

@@ -1,8 +1,9 @@
 //! The inspection of a server that pgherd does not manage.
 
-use crate::servers::primary_with;
-use pgherd_postgres::inspect;
+use crate::servers::{primary, primary_with};
+use pgherd_postgres::{Extent, inspect};
 use pgherd_testkit::postgres::{TestDir, options};
+use std::cell::RefCell;
 use std::fs::File;
 use std::time::{Duration, SystemTime};
 
@@ -19,7 +20,7 @@ async fn a_hung_archiver_is_reported_once_a_file_has_waited_for_a_minute() {
     let switch = "SELECT pg_walfile_name(pg_switch_wal()) FROM pg_create_restore_point('a')";
     let segment = it.sql(switch).await.unwrap().concat();
     let findings = async || {
-        let (_, host) = inspect(&options, None, Duration::from_secs(60))
+        let (_, host) = inspect(&options, None, Extent::Complete(&|_, _| ()))
             .await
             .unwrap();
         Vec::from_iter(host.findings.iter().map(|it| it.error.to_string()))
@@ -31,4 +32,20 @@ async fn a_hung_archiver_is_reported_once_a_file_has_waited_for_a_minute() {
     let earlier = SystemTime::now() - Duration::from_secs(120);
     status.set_modified(earlier).unwrap();
     assert_eq!(findings().await, ["WAL archiving is stalled"]);
+}
+
+#[tokio::test]
+async fn a_complete_inspection_visits_every_database_and_reports_its_progress() {
+    let dir = TestDir::new();
+    let it = primary(&dir, "a1").await;
+    for name in ["one", "two"] {
+        it.sql(&format!("CREATE DATABASE {name}")).await.unwrap();
+    }
+    let reports = RefCell::new(Vec::new());
+    let progress = |visited, total| reports.borrow_mut().push((visited, total));
+
+    let result = inspect(it.server.options(), None, Extent::Complete(&progress)).await;
+
+    assert_eq!(result.unwrap().1.failures, []);
+    assert_eq!(reports.into_inner(), [(1, 4), (2, 4), (3, 4), (4, 4)]);
 }
