@@ -84,6 +84,11 @@ impl Diagnosis {
         Self { condition, ..self }
     }
 
+    /// For a check that examines several members.
+    fn same_as_on(self, condition: &str, member: &str) -> Self {
+        self.same_as(&format!("{condition} {member}"))
+    }
+
     /// The error's hint takes precedence over the default.
     fn from_hinted(error: impl Into<Error>, default_remedy: &str) -> Self {
         let error = error.into();
@@ -138,6 +143,10 @@ impl Report {
 
     fn covers(&self, condition: &str) -> bool {
         self.problems.iter().any(|it| it.condition == condition)
+    }
+
+    fn covers_on(&self, condition: &str, member: &str) -> bool {
+        self.covers(&format!("{condition} {member}"))
     }
 
     fn note(&mut self, check: &'static str, message: String) {

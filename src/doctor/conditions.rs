@@ -9,7 +9,7 @@ pub fn check(me: &MemberName, (cluster, responsive): (&Cluster, &[&Member]), rep
     let is_known = |Reported { member, condition }: &Reported| {
         let is_covered = (*member == me || condition.cluster_wide) && report.covers(&condition.id);
         if condition.id != MEMBER_WARNING.id {
-            return is_covered;
+            return is_covered || report.covers_on(&condition.id, member.as_str());
         }
         // The checks of this agent and of the responsive members show only the first warning.
         let first = cluster.members[*member].doc.trouble.as_ref();

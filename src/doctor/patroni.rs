@@ -5,12 +5,11 @@ use super::members::Api;
 use super::postgresql::{show_progress, show_status_line};
 use super::{Diagnosis, Node, Report, failover, migration};
 use crate::patroni_cluster::{Reader, Reading};
-use pgherd_api::summary::{Answer, Problem, Summary};
+use pgherd_api::summary::{Answer, Summary};
 use pgherd_api_client::printable;
 use pgherd_node_config::NodeSettings;
 use pgherd_postgres::Extent;
-use pgherd_postgres::conditions::ARCHIVE_COMMAND_FAILING;
-use pgherd_types::{Cluster, MemberName, err};
+use pgherd_types::{Cluster, err};
 
 /// Whether the keys show that this member runs Patroni. Without its key, the other members decide.
 pub fn manages(settings: &NodeSettings, cluster: &Cluster) -> bool {
@@ -44,17 +43,14 @@ pub async fn check(node: &Node<'_>, api: &Api, cluster: &Cluster, report: &mut R
         report.skip("conditions", err!("member {name}", source = cause));
     }
     let summary = observations.summary();
-    // The check `archiving` has the details for this member and the leader.
-    let is_covered = |problem: &&Problem| {
-        let member = problem.member.as_deref().map(MemberName::from);
-        problem.id == ARCHIVE_COMMAND_FAILING.id
-            && member.is_some_and(|it| it == settings.name || cluster.is_led_by(&it))
-    };
-    let problems = summary.problems.iter().filter(|it| !is_covered(it));
+    let mut problems = Vec::from_iter(&summary.problems);
+    problems.retain(|it| !report.covers_on(&it.id, it.member.as_deref().unwrap_or_default()));
     let remedy = "see the logs of Patroni and PostgreSQL on that member";
     report.add(
         "members",
-        problems.map(|it| Diagnosis::from_hinted(&it.text, remedy)),
+        problems
+            .iter()
+            .map(|it| Diagnosis::from_hinted(&it.text, remedy)),
     );
     let remedy = "remove the obstacle of at least one replica, or add a replica";
     failover::check_summary(&summary, remedy, report);

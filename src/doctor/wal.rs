@@ -3,6 +3,7 @@
 use super::{Diagnosis, Report};
 use pgherd_assessment::operation_progress::kept_standby;
 use pgherd_postgres::ARCHIVE_BACKLOG;
+use pgherd_postgres::conditions::ARCHIVE_COMMAND_FAILING;
 use pgherd_sql_client::client::ClientConnection;
 use pgherd_types::{Cluster, Error, MemberName, Result, Stage, bail, err};
 use std::time::Duration;
@@ -81,12 +82,13 @@ fn archiving(member: &str, row: &Row) -> Option<Diagnosis> {
         }
         None => return None,
     };
-    Some(Diagnosis::new(
+    let problem = Diagnosis::new(
         format!(
             "WAL archiving {state} (files waiting: {files}, the oldest for {age_s} s); WAL accumulates on disk and is missing from backups"
         ),
         "check archive_command or archive_library, and the archiver's errors in PostgreSQL's log",
-    ))
+    );
+    Some(problem.same_as_on(ARCHIVE_COMMAND_FAILING.id, member))
 }
 
 fn slot(member: &str, row: &Row) -> Option<Diagnosis> {
