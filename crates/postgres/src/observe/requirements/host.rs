@@ -1,6 +1,7 @@
 //! Looks up programs, files, libraries and locales as the agent and PostgreSQL would.
 
 use crate::server::programs::run_piped;
+use crate::settings::libraries::is_installed;
 use crate::settings::options::PostgresOptions;
 use parking_lot::Mutex;
 use rustix::fs::{Access, access};
@@ -85,13 +86,8 @@ impl<'a> Host<'a> {
         let Some(libdir) = self.library_directory() else {
             return false;
         };
-        let expand = |path: &str| path.replace("$libdir", &libdir.to_string_lossy());
-        let names = [expand(name), expand(name) + ".so"];
-        let mut directories = search_path.unwrap_or("$libdir").split(':').chain([""]);
-        directories.all(|directory| {
-            let directory = self.options.data_dir.join(expand(directory));
-            names.iter().all(|name| is_absent(&directory.join(name)))
-        })
+        let (search_path, libdir) = (search_path.unwrap_or("$libdir"), libdir.to_string_lossy());
+        !is_installed(name, search_path, &libdir, &self.options.data_dir)
     }
 
     /// `pg_config` is not always installed.

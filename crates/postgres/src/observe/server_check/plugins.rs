@@ -5,7 +5,7 @@
 
 use super::{Finding, Inputs, Replication};
 use crate::conditions::{FILE_INVALID, OUTPUT_PLUGIN_UNAVAILABLE};
-use crate::settings::libraries::{ALLOWED_PLUGINS, INSTALL_HINT, allow_hint, library_names};
+use crate::settings::libraries::{self, ALLOWED_PLUGINS, INSTALL_HINT, allow_hint, library_names};
 use crate::sql::server_facts::ServerFacts;
 use pgherd_dynamic_config::RoleClass;
 use pgherd_types::err;
@@ -65,14 +65,11 @@ pub(super) fn preload_errors(server: &Inputs, list: &str, facts: &ServerFacts) -
         .collect()
 }
 
-/// Searches as PostgreSQL does. `LOAD` would run the plugin's code, and log an error.
-fn is_installed(plugin: &str, facts: &ServerFacts, data_dir: &Path) -> bool {
-    let expand = |path: &str| path.replace("$libdir", &facts.library_directory);
-    let names = [expand(plugin), expand(plugin) + ".so"];
-    facts.library_path.split(':').chain([""]).any(|directory| {
-        let directory = data_dir.join(expand(directory));
-        names
-            .iter()
-            .any(|name| directory.join(name).try_exists().unwrap_or(true))
-    })
+fn is_installed(name: &str, facts: &ServerFacts, data_dir: &Path) -> bool {
+    libraries::is_installed(
+        name,
+        &facts.library_path,
+        &facts.library_directory,
+        data_dir,
+    )
 }
