@@ -104,11 +104,14 @@ impl Reader<'_> {
             Ok(response) => response,
             Err(error) => return Probe::Unreachable(error.text().clone()),
         };
-        let document: Status = serde_json::from_str(&response.body).unwrap_or_default();
-        match document.other_identity(self.scope, &member.name) {
-            Some(other) => Probe::Invalid(err!("a different member responded: {other}")),
-            None if document.is_recognized() => Probe::Responded(Arc::new(document)),
-            None => Probe::Invalid(err!("status {} without a status document", response.status)),
+        match Status::of_member(
+            self.scope,
+            &member.name,
+            response.status,
+            response.body.as_bytes(),
+        ) {
+            Ok(document) => Probe::Responded(Arc::new(document)),
+            Err(cause) => Probe::Invalid(cause),
         }
     }
 

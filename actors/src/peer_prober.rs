@@ -198,16 +198,7 @@ pub(crate) async fn fetch(
             String::from_utf8_lossy(&body)
         )));
     }
-    // The status code only reflects the member's role, so the body is checked instead.
-    let document = serde_json::from_slice(&body)
-        .ok()
-        .filter(Status::is_recognized);
-    let document =
-        document.ok_or_else(|| unreadable(err!("status {status} without a status document")))?;
-    match document.other_identity(client.scope(), name) {
-        Some(other) => Err(unreadable(err!("a different member responded: {other}"))),
-        None => Ok(document),
-    }
+    Status::of_member(client.scope(), name, status.as_u16(), &body).map_err(unreadable)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ pub use extension::{
 
 use crate::Field;
 use indexmap::IndexMap;
-use pgherd_types::{Lsn, MemberName, Timeline, addressee};
+use pgherd_types::{Lsn, MemberName, Result, Timeline, addressee, err};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -130,6 +130,19 @@ impl Status {
 
     pub fn scope(&self) -> Option<&str> {
         self.patroni.get()?.scope.as_deref()
+    }
+
+    /// Parses the response of this member. The status code only reflects the member's role, so the
+    /// body is checked instead.
+    pub fn of_member(scope: &str, name: &MemberName, code: u16, body: &[u8]) -> Result<Self> {
+        let document = serde_json::from_slice(body)
+            .ok()
+            .filter(Self::is_recognized);
+        let document = document.ok_or_else(|| err!("status {code} without a status document"))?;
+        match document.other_identity(scope, name) {
+            Some(other) => Err(err!("a different member responded: {other}")),
+            None => Ok(document),
+        }
     }
 
     /// The member that has responded, if it is not the expected one. Old versions omit the name.
