@@ -152,11 +152,10 @@ impl Reader<'_> {
     }
 }
 
-/// What would impair a primary is only advice for a member that is never promoted.
 pub fn conditions(findings: &[Finding], member: &Member) -> Vec<Condition> {
     let condition = |Finding { kind, error, .. }: &Finding| {
         let mut condition = kind.condition(error, None);
-        if kind.impairs_primary && !member.doc.tags.allows_promotion() {
+        if kind.is_harmless_for(&member.doc.tags) {
             condition.severity = Severity::Advice;
         }
         condition

@@ -32,8 +32,7 @@ pub fn check_requirements(node: &Node, cluster: Option<&Cluster>, report: &mut R
         missing_requirements(&node.options, stored.as_ref(), Some(&search_path))
     {
         let diagnosis = [Diagnosis::from_hinted(error, kind.remedy).same_as(kind.id)];
-        let is_harmless = kind.impairs_primary && !node.settings.tags.allows_promotion();
-        match kind.severity == Severity::Advice || is_harmless {
+        match kind.severity == Severity::Advice || kind.is_harmless_for(&node.settings.tags) {
             true => report.advise("host", diagnosis),
             false => report.add("host", diagnosis),
         }

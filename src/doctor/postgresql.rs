@@ -133,9 +133,7 @@ async fn check_own_server(node: &Node<'_>, cluster: Option<&Cluster>, report: &m
         if !node.runs_patroni {
             findings.extend(check_databases(node, report).await);
         }
-        // What would impair a primary is only advice for a member that is never promoted.
-        let may_lead = node.settings.tags.allows_promotion();
-        findings.retain(|it| may_lead || !it.kind.impairs_primary);
+        findings.retain(|it| !it.kind.is_harmless_for(&node.settings.tags));
         findings.retain(|it| !(it.subject == "replication" && report.covers(it.kind.id)));
         for Finding { kind, error, .. } in findings {
             let error = error.context(format!("member {}", node.settings.name));

@@ -1,6 +1,6 @@
 //! The declaration of a kind of condition, from which the reference is generated.
 
-use pgherd_types::{Condition, Error, Severity, WallTime};
+use pgherd_types::{Condition, Error, Severity, Tags, WallTime};
 
 /// Every member reads every member key, so texts are truncated. The log has the full text.
 pub const TEXT_CHARS_MAX: usize = 700;
@@ -37,6 +37,11 @@ impl Kind {
         is_logged: true,
         module: "",
     };
+
+    /// What would impair a primary is only advice for a member that is never promoted.
+    pub fn is_harmless_for(&self, tags: &Tags) -> bool {
+        self.impairs_primary && !tags.allows_promotion()
+    }
 
     pub fn condition(&self, error: &Error, since: Option<WallTime>) -> Condition {
         let error = error.truncated(TEXT_CHARS_MAX);
