@@ -50,9 +50,11 @@ pub fn list() -> Vec<HostAgent> {
 }
 
 /// The `PATH` of this file's agent, or else that of this process.
-pub fn search_path_for(file: &Path) -> OsString {
-    let agent = list().into_iter().find(|it| is_same_path(&it.file, file));
-    let path = agent.and_then(|it| it.search_path).map(OsString::from);
+pub fn search_path_for(agents: &[HostAgent], file: &Path) -> OsString {
+    let agent = agents.iter().find(|it| is_same_path(&it.file, file));
+    let path = agent
+        .and_then(|it| it.search_path.as_ref())
+        .map(OsString::from);
     path.or_else(|| std::env::var_os("PATH"))
         .unwrap_or_else(|| SERVICE_PATH.into())
 }

@@ -6,6 +6,7 @@ mod cli;
 mod doctor;
 mod host_agents;
 mod patroni_cluster;
+mod requirements;
 
 fn main() -> ExitCode {
     cli::main()

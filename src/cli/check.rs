@@ -3,15 +3,13 @@
 use super::colour::{Colour, Palette};
 use super::run::is_for_witness;
 use super::{fail, node_file, variables};
-use crate::host_agents;
+use crate::{host_agents, requirements};
 use clap::{Args, ValueEnum};
 use pgherd_agent::logging::collected;
 use pgherd_agent::wire;
 use pgherd_dcs::is_loopback;
 use pgherd_node_config::{NodeSettings, Source, yaml_text};
-use pgherd_postgres::{
-    ParameterReport, missing_requirements, validate_changed_parameters, validate_local_parameters,
-};
+use pgherd_postgres::{ParameterReport, validate_changed_parameters, validate_local_parameters};
 use pgherd_types::{Error, HostPort, Result, err};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -225,9 +223,8 @@ fn parameter_warnings(settings: &NodeSettings) -> Vec<Error> {
 
 /// Not part of [`validate`], because `doctor` runs this check with the configuration in the DCS.
 fn requirement_warnings(file: Option<&Path>, settings: &NodeSettings) -> Vec<Error> {
-    let search_path = host_agents::search_path_for(file.unwrap_or(Path::new("")));
-    let options = wire::postgres_options(settings);
-    let missing = missing_requirements(&options, None, Some(&search_path));
+    let file = file.unwrap_or(Path::new(""));
+    let missing = requirements::missing(&host_agents::list(), file, settings, None);
     missing.into_iter().map(|it| it.error).collect()
 }
 

@@ -1,10 +1,9 @@
 //! Checks the programs and files that the configuration needs, PostgreSQL's port, and the watchdog.
 
 use super::{Diagnosis, Node, Report};
-use crate::host_agents;
+use crate::{host_agents, requirements};
 use pgherd_conditions::Finding;
 use pgherd_dynamic_config::DynamicConfig;
-use pgherd_postgres::missing_requirements;
 use pgherd_postgres::server::control_data::major_version;
 use pgherd_types::{Cluster, FenceOrder, Severity, err};
 use pgherd_watchdog::{Watchdog, Wish};
@@ -26,11 +25,8 @@ pub fn check(node: &Node) -> Vec<Diagnosis> {
 /// Reports what the configuration needs and this host lacks. It works for any user, and on a host
 /// where Patroni runs.
 pub fn check_requirements(node: &Node, cluster: Option<&Cluster>, report: &mut Report) {
-    let stored = cluster.and_then(|it| DynamicConfig::first(&it.config.as_ref()?.text).ok());
-    let search_path = host_agents::search_path_for(node.file);
-    for Finding { kind, error, .. } in
-        missing_requirements(&node.options, stored.as_ref(), Some(&search_path))
-    {
+    let missing = requirements::missing(&host_agents::list(), node.file, node.settings, cluster);
+    for Finding { kind, error, .. } in missing {
         let diagnosis = [Diagnosis::from_hinted(error, kind.remedy).same_as(kind.id)];
         match kind.severity == Severity::Advice || kind.is_harmless_for(&node.settings.tags) {
             true => report.advise("host", diagnosis),

@@ -1,14 +1,13 @@
 //! The summary of a cluster in which no agent of pgherd can provide one.
 
 use crate::cli::session::Session;
-use crate::host_agents;
 use crate::patroni_cluster::{Reader, Reading, conditions, is_local};
+use crate::{host_agents, requirements};
 use pgherd_api::probe::Probe;
 use pgherd_api::summary::{Advice, Summary};
 use pgherd_assessment::patroni;
-use pgherd_dynamic_config::DynamicConfig;
 use pgherd_node_config::NodeSettings;
-use pgherd_postgres::{Extent, missing_requirements};
+use pgherd_postgres::Extent;
 use pgherd_types::{Cluster, Error, MemberName, Result, bail, err};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -50,14 +49,12 @@ pub async fn summary(session: &Session<'_>, scope: &str, cluster: &Cluster) -> R
 
 /// Only the files of this host can be checked.
 fn add_missing_requirements(node: &NodeSettings, file: &Path, cluster: &mut Cluster) {
-    let config = cluster.config.as_ref();
-    let stored = config.and_then(|it| DynamicConfig::first(&it.text).ok());
-    let own = cluster.members.get_mut(&node.name);
+    let own = cluster.members.get(&node.name);
     if let Some(member) = own.filter(|it| it.doc.pgherd.is_none() && is_local(node, it)) {
-        let options = pgherd_agent::wire::postgres_options(node);
-        let search_path = host_agents::search_path_for(file);
-        let missing = missing_requirements(&options, stored.as_ref(), Some(&search_path));
-        member.doc.conditions = conditions(&missing, member);
+        let missing = requirements::missing(&host_agents::list(), file, node, Some(cluster));
+        let conditions = conditions(&missing, member);
+        let own = cluster.members.entry(node.name.clone());
+        own.and_modify(|it| it.doc.conditions = conditions);
     }
 }
 
