@@ -46,6 +46,7 @@ mod zookeeper;
 
 pub use witness::{diagnose_witness, is_running_as_witness};
 
+use crate::host_agents::{self, HostAgent};
 use pgherd_api_client::printable;
 use pgherd_node_config::NodeSettings;
 use pgherd_postgres::PostgresOptions;
@@ -167,6 +168,8 @@ struct Node<'a> {
     postgres_running: bool,
     /// False if the agent cannot run as the current user, whose permissions are then irrelevant.
     is_agent_user: bool,
+    /// The agents of all members on this host.
+    agents: Vec<HostAgent>,
     /// The name of the agent's systemd service.
     service: String,
     /// Nothing that could affect the cluster is attempted then, not even a write that must fail.
@@ -181,13 +184,15 @@ pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report)
     let options = pgherd_agent::wire::postgres_options(settings);
     let wrong_user = user::check(&options.data_dir);
     let api = members::Api::new(settings);
+    let agents = host_agents::list();
     let mut node = Node {
         file: path,
         settings,
         runs_patroni: agent::is_patroni(settings, &api).await,
         postgres_running: find_postmaster(&options.data_dir).is_some(),
         is_agent_user: wrong_user.is_none(),
-        service: units::service(path, settings),
+        service: units::service(&agents, path, settings),
+        agents,
         options,
     };
     (report.scope, report.name) = (
@@ -228,7 +233,7 @@ pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report)
     report.add("data_directory", data::check(&node));
     report.add("backups", backup::check_version(&node.options));
     checklist::check_host(&node, report);
-    units::check(path, settings, report);
+    units::check(&node, report);
     machine::check_requirements(&node, cluster, report);
     if !node.runs_patroni {
         agent::check(&node, &api, cluster, report).await;

@@ -61,12 +61,12 @@ pub fn search_path_for(agents: &[HostAgent], file: &Path) -> OsString {
 
 /// The name of the service for this file, for hints. Advising `pgherd` to a member that runs under
 /// Patroni's unit would start a second agent.
-pub fn service_for(file: &Path) -> String {
+pub fn service_for(agents: &[HostAgent], file: &Path) -> String {
     let stem = file.file_stem().unwrap_or_default().to_string_lossy();
     let installed = ["pgherd", "patroni", &format!("patroni@{stem}")]
         .map(|name| Unit::load(Path::new("/"), &format!("{name}.service")));
-    let in_use = list().into_iter().map(|agent| agent.unit);
-    let mut units = in_use.chain(installed).flatten();
+    let in_use = agents.iter().map(|agent| &agent.unit);
+    let mut units = in_use.chain(&installed).flatten();
     match units.find(|unit| is_same_path(&unit.file, file)) {
         Some(unit) => unit.name.trim_end_matches(".service").to_owned(),
         None => "pgherd".to_owned(),

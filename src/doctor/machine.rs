@@ -1,7 +1,7 @@
 //! Checks the programs and files that the configuration needs, PostgreSQL's port, and the watchdog.
 
 use super::{Diagnosis, Node, Report};
-use crate::{host_agents, requirements};
+use crate::requirements;
 use pgherd_conditions::Finding;
 use pgherd_dynamic_config::DynamicConfig;
 use pgherd_postgres::server::control_data::major_version;
@@ -25,7 +25,7 @@ pub fn check(node: &Node) -> Vec<Diagnosis> {
 /// Reports what the configuration needs and this host lacks. It works for any user, and on a host
 /// where Patroni runs.
 pub fn check_requirements(node: &Node, cluster: Option<&Cluster>, report: &mut Report) {
-    let missing = requirements::missing(&host_agents::list(), node.file, node.settings, cluster);
+    let missing = requirements::missing(&node.agents, node.file, node.settings, cluster);
     for Finding { kind, error, .. } in missing {
         let diagnosis = [Diagnosis::from_hinted(error, kind.remedy).same_as(kind.id)];
         match kind.severity == Severity::Advice || kind.is_harmless_for(&node.settings.tags) {

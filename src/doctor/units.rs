@@ -1,6 +1,6 @@
 //! Checks how this member's agent is started: only once, and by a unit that suits pgherd.
 
-use super::{Diagnosis, Report};
+use super::{Diagnosis, Node, Report};
 use crate::host_agents::{self, HostAgent, Unit, is_same_path};
 use pgherd_api_client::printable;
 use pgherd_node_config::NodeSettings;
@@ -26,22 +26,29 @@ const REQUIRED: [(&str, &[&str], &str); 3] = [
 ];
 
 /// The one to keep comes first: the oldest running agent, or else that of the examined file.
-fn agents_of_member(path: &Path, settings: &NodeSettings) -> Vec<HostAgent> {
-    let mut agents = host_agents::list();
+fn agents_of_member<'a>(
+    all: &'a [HostAgent],
+    path: &Path,
+    settings: &NodeSettings,
+) -> Vec<&'a HostAgent> {
+    let mut agents = Vec::from_iter(all);
     agents.retain(|it| is_same_path(&it.file, path) || manages_same_member(it, settings));
     agents.sort_by_key(|it| (it.pid.is_none(), it.pid.is_none() && it.file != path));
     agents
 }
 
 /// The name of the member's service, which may use another file than the examined one.
-pub fn service(path: &Path, settings: &NodeSettings) -> String {
-    let agents = agents_of_member(path, settings);
-    host_agents::service_for(agents.first().map_or(path, |it| &it.file))
+pub fn service(all: &[HostAgent], path: &Path, settings: &NodeSettings) -> String {
+    let agents = agents_of_member(all, path, settings);
+    host_agents::service_for(all, agents.first().map_or(path, |it| &it.file))
 }
 
-pub fn check(path: &Path, settings: &NodeSettings, report: &mut Report) {
-    let agents = agents_of_member(path, settings);
-    if let Some(agent) = agents.first().filter(|it| !is_same_path(&it.file, path)) {
+pub fn check(node: &Node, report: &mut Report) {
+    let agents = agents_of_member(&node.agents, node.file, node.settings);
+    if let Some(agent) = agents
+        .first()
+        .filter(|it| !is_same_path(&it.file, node.file))
+    {
         let file = printable(agent.file.display());
         let message = format!("this member's agent, {agent}, uses {file}, not the examined file");
         report.note("configuration", message);
@@ -49,7 +56,7 @@ pub fn check(path: &Path, settings: &NodeSettings, report: &mut Report) {
     for (index, agent) in agents.iter().enumerate() {
         // A unit does not compete with a manually started agent before the next boot ends that one.
         let competes = |kept: &&HostAgent| agent.pid.is_some() || kept.unit.is_some();
-        match agents[..index].iter().find(competes) {
+        match agents[..index].iter().copied().find(competes) {
             Some(kept) => report.add("duplicate_agent", [duplicate(kept, agent)]),
             None => report.advise("unit", agent.unit.as_ref().and_then(unsuitable)),
         }

@@ -176,7 +176,7 @@ fn tail(path: &Path) -> Result<String> {
 
 /// The output explains it if this user may not read the journal.
 fn journal(file: &Path) -> Result<String> {
-    let service = crate::host_agents::service_for(file);
+    let service = crate::host_agents::service_for(&crate::host_agents::list(), file);
     let arguments = "20 journalctl --identifier=pgherd --identifier=patroni --lines=10000 --output=short-iso-precise --no-pager";
     let output = Command::new("timeout")
         .args(arguments.split(' '))

@@ -111,7 +111,7 @@ pub fn update_secrets(
     let service = if generated["postgresql"].is_null() {
         "pgherd-witness".to_owned()
     } else {
-        crate::host_agents::service_for(file.path())
+        crate::host_agents::service_for(&crate::host_agents::list(), file.path())
     };
     eprintln!("Updated the secrets. Apply them with:\n\n    sudo systemctl {verb} {service}\n");
     Ok(())
