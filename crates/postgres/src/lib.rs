@@ -52,7 +52,7 @@ pub use observe::server_check::{ServerCheck, check_server};
 pub use observe::standby_clusters::watch_standby_clusters;
 pub use observe::{Observation, Observer, find_wal_end, needs_wal_end};
 pub use operations::adopt::announce as announce_adoption;
-pub use operations::analyze::analyze_after_promotion;
+pub use operations::analyze::{analyze_after_promotion, analyze_changed_tables};
 pub use operations::basebackup::refusal as basebackup_refusal;
 pub use operations::bootstrap::bootstrap;
 pub use operations::clone::{clone_by_basebackup, clone_from, clone_preferring_backup, restore};

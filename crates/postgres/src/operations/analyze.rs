@@ -67,7 +67,7 @@ pub async fn analyze_after_promotion(server: Arc<Postgres>) {
         if !server.dynamic().analyze_after_promotion {
             return;
         }
-        match analyze_all(&server).await {
+        match analyze_changed_tables(&server, STALL_TIMEOUT).await {
             Ok(()) => return,
             Err(cause) => failure = Some(cause),
         }
@@ -81,13 +81,17 @@ pub async fn analyze_after_promotion(server: Arc<Postgres>) {
     }
 }
 
-async fn analyze_all(server: &Postgres) -> Result<(), SqlError> {
+/// One round of [`analyze_after_promotion`].
+pub async fn analyze_changed_tables(
+    server: &Postgres,
+    checkpoint_stall_timeout: Duration,
+) -> Result<(), SqlError> {
     let (options, address) = (server.current(), own_address(server));
     let watcher = Session::open(&options, &address, STATEMENT_TIMEOUT).await?;
     let Some(promoted_at) = watcher.column(PROMOTED_AT).await?.pop() else {
         return Ok(());
     };
-    let has_checkpoint = await_checkpoint(&watcher).await?;
+    let has_checkpoint = await_checkpoint(&watcher, checkpoint_stall_timeout).await?;
     let data_dir = has_checkpoint.then_some(options.data_dir.as_path());
     let mut analysis = PacedAnalysis::open(server).await?;
     let mut result = Ok(());
@@ -111,15 +115,15 @@ async fn analyze_all(server: &Postgres) -> Result<(), SqlError> {
 }
 
 /// Returns false if the checkpointer stalls before it has completed a checkpoint.
-async fn await_checkpoint(session: &Session) -> Result<bool, SqlError> {
+async fn await_checkpoint(session: &Session, stall_timeout: Duration) -> Result<bool, SqlError> {
     let checkpointer = checkpointer_pid(session).await?;
     let mut timer = WorkTimer::start();
     while session.column(HAS_CHECKPOINT).await? != ["t"] {
-        if timer.is_stalled(STALL_TIMEOUT, || Vec::from_iter(checkpointer)) {
+        if timer.is_stalled(stall_timeout, || Vec::from_iter(checkpointer)) {
             log::warn!(
                 "the checkpoint after the promotion has made no progress for {} s; analyzing all \
                  tables, because their files may lack changes",
-                STALL_TIMEOUT.as_secs()
+                stall_timeout.as_secs()
             );
             return Ok(false);
         }

@@ -1,13 +1,14 @@
 //! The steps around a promotion that only matter if a failure follows.
 
 use crate::servers::{PATIENCE, free, primary, running, standby, standby_with};
-use pgherd_postgres::{promote, promotion_is_unfinished};
+use pgherd_postgres::{analyze_changed_tables, promote, promotion_is_unfinished};
 use pgherd_process::PidFd;
 use pgherd_testkit::eventually::{eventually, eventually_blocking};
 use pgherd_testkit::postgres::{TestDir, options};
 use pgherd_testkit::process::await_stopped;
 use pgherd_types::{Lsn, Timeline};
 use rustix::process::Signal;
+use std::time::Duration;
 
 /// A promotion request cannot be withdrawn, so the next agent must learn of an unfinished one.
 #[tokio::test]
@@ -62,4 +63,39 @@ async fn an_immediate_checkpoint_follows_the_promotion() {
         log.lines().any(is_requested).then_some(())
     })
     .await;
+}
+
+/// Without a checkpoint, the deletion is only in the shared buffers, and the file shows no change.
+#[tokio::test]
+async fn a_changed_table_is_analyzed_although_the_checkpoint_stalls() {
+    let dir = TestDir::new();
+    let a = primary(&dir, "a1").await;
+    let create = "CREATE TABLE changed AS SELECT generate_series(1, 900) AS id";
+    a.sql(create).await.unwrap();
+    a.sql("VACUUM ANALYZE changed").await.unwrap();
+    let mut options = options("b1", dir.path());
+    for (name, value) in [("autovacuum", "on"), ("bgwriter_lru_maxpages", "0")] {
+        options.parameters.insert(name.to_owned(), value.to_owned());
+    }
+    let b = standby_with(options, &a).await;
+    running(&b).await;
+    a.sql("DELETE FROM changed WHERE id > 400").await.unwrap();
+    eventually(PATIENCE, "the deletion is replayed", async || {
+        (b.sql("SELECT count(*) FROM changed").await.ok()? == ["400"]).then_some(())
+    })
+    .await;
+    let query = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
+    let pid: i32 = b.sql(query).await.unwrap()[0].parse().unwrap();
+    let checkpointer = PidFd::open(pid).unwrap();
+    checkpointer.signal(Signal::STOP).unwrap();
+    await_stopped(pid.unsigned_abs());
+    assert_eq!(b.sql("SELECT pg_promote()").await.unwrap(), ["t"]);
+
+    let analysis = analyze_changed_tables(&b.server, Duration::from_secs(1));
+    let result = tokio::time::timeout(PATIENCE, analysis).await;
+
+    checkpointer.signal(Signal::CONT).unwrap();
+    result.expect("the analysis stops waiting").unwrap();
+    let rows = "SELECT reltuples FROM pg_class WHERE relname = 'changed'";
+    assert_eq!(b.sql(rows).await.unwrap(), ["400"]);
 }
