@@ -172,3 +172,19 @@ fn pending_restarts(read: &Observations) -> Option<String> {
         )
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_standby_cluster_has_no_primary_that_stays_writable() {
+        let is_noted = |text: &str| {
+            let settings = DynamicConfig::first(text).unwrap().settings;
+            let notes = changes(&settings, &ServerConfig::default(), false);
+            notes.iter().any(|it| it.contains("dcs_outage_demote"))
+        };
+        assert!(is_noted("{}"));
+        assert!(!is_noted(r#"{"standby_cluster": {"host": "remote"}}"#));
+    }
+}

@@ -31,7 +31,7 @@ pub fn doctor(node: &Node, settings: &str, mode: u32) -> (Option<i32>, String) {
 }
 
 /// The checks that give advice.
-fn advice(node: &Node) -> Vec<Value> {
+pub fn advice(node: &Node) -> Vec<Value> {
     let mut command = node.command();
     command.args(["doctor", "--format", "json"]);
     let output = command.arg(node.config()).output().expect("run pgherd");
@@ -197,6 +197,28 @@ fn a_healthy_node_passes_and_each_injected_error_is_reported() {
         &doctor(node, &settings, 0o644),
         ("examined.yml", "chmod o-rwx"),
     );
+}
+
+#[test]
+fn an_archive_command_that_does_nothing_is_no_backup() {
+    let mut cluster = Cluster::prepare(1, options());
+    let node = &mut cluster.nodes[0];
+    let settings = fs::read_to_string(node.config()).expect("read the configuration");
+    let archiving = "    fsync: off\n    archive_mode: on\n    archive_command: cd .\n";
+    let settings = settings.replace("    fsync: off\n", archiving);
+    fs::write(node.config(), settings).expect("write the configuration");
+    node.start();
+    let node = &cluster.nodes[cluster.await_primary()];
+    assert_eq!(node.sql("SHOW archive_mode"), ["on"]);
+    // `cd` is not reported as a missing program.
+    await_problems(node, &["failover"]);
+    assert!(advice(node).contains(&json!("backups")));
+
+    node.sql("ALTER SYSTEM SET archive_command = 'cd . && test -e %p'");
+    node.sql("SELECT pg_reload_conf()");
+    eventually(PATIENCE, "the advice is withdrawn", || {
+        (advice(node).first()? == "memory").then_some(())
+    });
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! divergence from the upstream cluster.
 
 use crate::conditions::{await_cleared, await_condition};
+use crate::doctor::{advice, await_problems};
 use crate::scenario::is_writable;
 use crate::status::await_status;
 use crate::support::*;
@@ -173,6 +174,21 @@ fn a_standby_cluster_follows_survives_its_leader_and_swaps_roles_with_the_primar
     );
     let words = far.run(other, &["promote-cluster", "--force"]);
     assert_eq!(words, patroni::CTL_ALREADY_IN_STATE);
+}
+
+#[test]
+fn doctor_advises_a_synchronous_mode_only_after_the_promotion() {
+    let (mut near, far, leader) = pair(1);
+    let (node, mode) = (&far.nodes[leader], json!("replication_mode"));
+    // The advice also requires a possible failover.
+    await_problems(node, &[]);
+    assert!(!advice(node).contains(&mode));
+
+    assert!(near.nodes[0].terminate().success());
+    far.run(leader, &["promote-cluster", "--force"]);
+    eventually(PATIENCE, "doctor advises a synchronous mode", || {
+        advice(node).contains(&mode).then_some(())
+    });
 }
 
 #[test]
