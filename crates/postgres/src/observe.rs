@@ -8,7 +8,7 @@
 //! - A standby's position: `standby_wal_end`, `wal_timeline`, `replayed_timeline`,
 //!   `replay_past_fork`.
 //! - Other servers: `rewind_source`, `source_watch`, `source_hosts`, `standby_clusters`,
-//!   `inspection`.
+//!   `leader_wal`, `inspection`.
 //! - Latent problems: `server_check`, `host_check`, `requirements`, `local_commits`,
 //!   `start_limits`.
 
