@@ -16,11 +16,12 @@
 //!
 //! The other modules are shared:
 //!
-//! - Reaching the cluster: `session`, `config_file`, `dcs_url` and `long_request`.
+//! - Reaching the cluster: `session`, `config_file`, `host_clusters` (files by name), `dcs_url`,
+//!   `remote` (`--url`) and `long_request`.
 //! - Choosing members: `selection`, `diagnosed_members` and `leader_change` (warnings).
 //! - Values: `dynamic_config`, `config_change`, `schedule` (timestamps), `application` and `drivers`
 //!   (connection strings), and `installed_postgres`.
-//! - The terminal: `console`, `colour`, `progress`, `pager`, `editor` and `help`.
+//! - The terminal: `console`, `colour`, `progress`, `pager`, `editor`, `hints` and `help`.
 //! - Output formats: `members` (the member list) and `table`.
 
 pub mod application;
@@ -47,7 +48,9 @@ pub mod events;
 pub mod explain;
 pub mod flush;
 pub mod help;
+mod hints;
 pub mod history;
+pub mod host_clusters;
 pub mod init;
 pub mod installed_postgres;
 mod leader_change;
@@ -63,6 +66,7 @@ mod progress;
 pub mod query;
 pub mod reinit;
 pub mod reload;
+pub mod remote;
 pub mod remove;
 pub mod restart;
 pub mod restore;
@@ -86,10 +90,10 @@ pub mod version;
 pub mod witness;
 
 use clap::error::ErrorKind;
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use client::{Call, ClientCommand};
 use colour::{Colour, Palette};
-use config_file::NodeArguments;
+use config_file::{Found, NodeArguments};
 use console::Console;
 use pgherd_agent::logging::journal;
 use pgherd_api::python_json;
@@ -159,7 +163,7 @@ pub fn main() -> ExitCode {
     }
     let matches = help::grouped(Arguments::command()).get_matches();
     let Arguments {
-        connection,
+        mut connection,
         command,
     } = Arguments::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
     let takes_file = matches!(
@@ -188,12 +192,18 @@ pub fn main() -> ExitCode {
             mut own,
         }) => {
             own.files.extend(config_file.or(file));
+            if let [file] = &mut own.files[..] {
+                match node_file(Some(file.clone())) {
+                    Ok(found) => *file = found,
+                    Err(cause) => return fail(cause),
+                }
+            }
             check::check(&own)
         }
         Command::Doctor(NodeArguments {
             config_file,
             mut own,
-        }) => match one_file(own.file.take(), config_file.or(file)).map_or_else(node_file, Ok) {
+        }) => match node_file(one_file(own.file.take(), config_file.or(file))) {
             Ok(file) => doctor::doctor(&file, &own),
             Err(cause) => fail(cause),
         },
@@ -204,9 +214,7 @@ pub fn main() -> ExitCode {
             own.file = one_file(own.file, config_file.or(file));
             init::init(&own)
         }
-        Command::JoinToken(NodeArguments { config_file, own }) => config_file
-            .or(file)
-            .map_or_else(node_file, Ok)
+        Command::JoinToken(NodeArguments { config_file, own }) => node_file(config_file.or(file))
             .and_then(|file| init::join_token::print(&file, &own))
             .map_or_else(fail, |()| ExitCode::SUCCESS),
         Command::Directories { file } => directories::directories(&file),
@@ -214,6 +222,7 @@ pub fn main() -> ExitCode {
         Command::Completions(arguments) => packaging::completions(&arguments, Arguments::command()),
         Command::Man(arguments) => packaging::man(&arguments, Arguments::command()),
         Command::Client(command) => {
+            connection.named_cluster = named_cluster(&matches);
             let (called_as, console) = (
                 CalledAs::of(std::env::args_os().next().as_deref()),
                 Console::process(),
@@ -227,6 +236,13 @@ pub fn main() -> ExitCode {
             ExitCode::from(client::run(&command, call, client::ctrl_c()))
         }
     }
+}
+
+/// The first CLUSTER argument of any command.
+fn named_cluster(matches: &ArgMatches) -> Option<String> {
+    let (_, own) = matches.subcommand()?;
+    let mut values = ["cluster", "clusters"].into_iter();
+    values.find_map(|id| own.try_get_one::<String>(id).ok()?.cloned())
 }
 
 /// Exits with a usage error.
@@ -243,14 +259,24 @@ fn one_file(positional: Option<PathBuf>, option: Option<PathBuf>) -> Option<Path
     positional.or(option)
 }
 
-/// The variables of the agent whose file [`node_file`] has found.
-static AGENT_VARIABLES: OnceLock<Vec<(String, String)>> = OnceLock::new();
+/// What [`node_file`] has found.
+static NODE_FILE: OnceLock<Found> = OnceLock::new();
 
-/// The default configuration file of a command for the local node.
-fn node_file() -> Result<PathBuf> {
-    let found = config_file::for_node(&variables().collect())?;
-    AGENT_VARIABLES.get_or_init(|| found.variables);
-    Ok(found.file)
+/// The configuration file of a command for the local node. `given` is a path or a cluster's name.
+fn node_file(given: Option<PathBuf>) -> Result<PathBuf> {
+    let found = match given {
+        Some(given) => host_clusters::resolve(given)?,
+        None => config_file::for_node(&variables().collect())?,
+    };
+    let file = found.file.clone();
+    NODE_FILE.get_or_init(|| found);
+    Ok(file)
+}
+
+/// A message of a command for the local node, with the cluster's name in its hints.
+fn with_cluster_name(text: impl std::fmt::Display) -> String {
+    let name = NODE_FILE.get().and_then(Found::name_for_hints);
+    hints::for_cluster(&text.to_string(), name.as_deref())
 }
 
 /// True if the binary was invoked under this name, for example through a symbolic link.
@@ -265,7 +291,10 @@ fn called_as(name: &str) -> bool {
 
 /// The environment variables that are valid UTF-8, and those of the agent that they do not override.
 pub fn variables() -> impl Iterator<Item = (String, String)> {
-    let of_agent = AGENT_VARIABLES.get().into_iter().flatten().cloned();
+    let of_agent = NODE_FILE
+        .get()
+        .into_iter()
+        .flat_map(|it| it.variables.clone());
     std::env::vars_os()
         .filter_map(|(name, text)| Some((name.into_string().ok()?, text.into_string().ok()?)))
         .chain(of_agent.filter(|(name, _)| std::env::var_os(name).is_none()))
@@ -277,8 +306,9 @@ pub fn fail(error: impl std::fmt::Display) -> ExitCode {
         eprint!("{}", journal::prefix(Level::Error));
     }
     eprintln!(
-        "{} {error}",
-        Palette::stderr().paint(Colour::Red, "pgherd:")
+        "{} {}",
+        Palette::stderr().paint(Colour::Red, "pgherd:"),
+        with_cluster_name(error)
     );
     ExitCode::FAILURE
 }

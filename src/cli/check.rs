@@ -55,7 +55,7 @@ pub struct CheckOptions {
 
 pub fn check(arguments: &CheckArguments) -> ExitCode {
     let files = match arguments.files.is_empty() {
-        true => match node_file() {
+        true => match node_file(None) {
             Ok(file) => vec![file],
             Err(cause) => return fail(cause),
         },

@@ -16,6 +16,7 @@ use super::{
 };
 use clap::Subcommand;
 use pgherd_api_client::printable;
+use pgherd_types::err;
 use std::future::Future;
 
 #[derive(Subcommand)]
@@ -123,6 +124,32 @@ impl ClientCommand {
         connection.clone()
     }
 
+    /// True if the read requests of the REST API are all that the command needs.
+    fn accepts_url(&self) -> bool {
+        matches!(
+            self,
+            Self::Status(_)
+                | Self::List(_)
+                | Self::Topology(_)
+                | Self::Explain(_)
+                | Self::Events(_)
+                | Self::History(_)
+        )
+    }
+
+    /// True if standard output has the user's own values, in which a command is not a hint.
+    fn prints_data(&self) -> bool {
+        matches!(
+            self,
+            Self::Query(_)
+                | Self::Dsn(_)
+                | Self::ShowConfig(_)
+                | Self::EditConfig(_)
+                | Self::ConfigHistory(_)
+                | Self::Events(_)
+        )
+    }
+
     async fn run(&self, session: &Session<'_>) -> Outcome {
         match self {
             Self::List(arguments) => list::list(session, &arguments.own).await,
@@ -194,6 +221,18 @@ where
     } = call;
     let outcome = actix_rt::System::new().block_on(async {
         let work = async {
+            let connection = command.connection().or(connection);
+            if connection.url.is_some() && !command.accepts_url() {
+                return Err(Stop::Usage(err!(
+                    "--url applies only to status, list, topology, explain, events and history",
+                    hint = "run this command on a member, or with a configuration file (-c)"
+                )));
+            }
+            if let ClientCommand::Status(arguments) = command
+                && arguments.own.all
+            {
+                return status::all::status(console, &connection, &arguments.own).await;
+            }
             // The configuration file may be invalid until it has a secret.
             if let ClientCommand::Store(StoreCommand::Secret) = command {
                 return store::print_secret(console);
@@ -201,12 +240,13 @@ where
             if let ClientCommand::Tls(TlsCommand::NewKey) = command {
                 return tls::print_new_key(console);
             }
-            let session = Session::begin(
-                called_as,
-                &command.connection().or(connection),
-                variables,
-                console,
-            )?;
+            let session = match &connection.url {
+                Some(url) => {
+                    Session::begin_remote(called_as, (&connection, url), variables, console).await?
+                }
+                None => Session::begin(called_as, &connection, variables, console)?,
+            };
+            console.name_in_hints(session.name_for_hints.clone(), !command.prints_data());
             command.run(&session).await
         };
         tokio::select! {

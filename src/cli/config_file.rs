@@ -1,5 +1,6 @@
 //! Finds the configuration file. All commands search the same places in the same order.
 
+use super::host_clusters;
 use crate::host_agents::{self, HostAgent, is_same_path};
 use clap::Args;
 use pgherd_api_client::printable;
@@ -20,7 +21,8 @@ const PATRONI_FILES: [&str; 2] = ["/etc/patroni.yml", "/pg/bin/patroni.yml"];
 /// The arguments of a command for the local node, plus `-c`.
 #[derive(Args)]
 pub struct NodeArguments<A: Args> {
-    /// Configuration file, as an alternative to the positional argument FILE or its default.
+    /// Configuration file, as an alternative to the positional argument FILE or its default. `check`,
+    /// `doctor` and `join-token` also accept the name of a cluster of this host.
     #[arg(short = 'c', long, value_name = "FILE")]
     pub config_file: Option<PathBuf>,
     #[command(flatten)]
@@ -33,28 +35,85 @@ pub fn from_variable(variables: &HashMap<String, String>) -> Option<PathBuf> {
     name.map(PathBuf::from)
 }
 
-/// A configuration file that was not named on the command line.
+/// A configuration file, and how it was found.
 pub struct Found {
     pub file: PathBuf,
     /// The `PATRONI_*` variables of the file's agent. The caller's own take precedence.
     pub variables: Vec<(String, String)>,
+    /// The name that has selected the file in place of the host's default.
+    selected_as: Option<String>,
+}
+
+impl Found {
+    pub fn selected_as(self, name: &str) -> Self {
+        let selected_as = Some(name.to_owned());
+        Self {
+            selected_as,
+            ..self
+        }
+    }
+
+    /// The value of `-c` that the commands in hints need in order to reach the same cluster.
+    pub fn name_for_hints(&self) -> Option<String> {
+        let selected_as = self.selected_as.clone();
+        let name = selected_as.or_else(|| host_clusters::name_of(&self.file));
+        name.filter(|_| self.file != Path::new(OF_AGENT))
+    }
+
+    pub fn readable(self) -> Result<Self> {
+        first(std::slice::from_ref(&self.file), |_| true).map(|_| self)
+    }
 }
 
 impl From<PathBuf> for Found {
     fn from(file: PathBuf) -> Self {
-        let variables = Vec::new();
-        Self { file, variables }
+        Self {
+            file,
+            variables: Vec::new(),
+            selected_as: None,
+        }
     }
 }
 
 /// The file of a cluster command. The error explains why there is none. If the caller has specified
 /// a DCS, the cluster may be unrelated to this host's agent.
-pub fn for_cluster(variables: &HashMap<String, String>, has_dcs_url: bool) -> Result<Found> {
+pub fn for_cluster(
+    variables: &HashMap<String, String>,
+    has_dcs_url: bool,
+    search: Search,
+) -> Result<Found> {
     let default = first(&places(variables), |_| true);
     let tree = pgherd_node_config::merged_variables(variables.clone()).unwrap_or_default();
     match has_dcs_url || tree.keys().any(|key| Kind::is_section(key)) {
         true => default.map(Found::from),
-        false => or_agents_file(default),
+        false => match search {
+            Search::Named(name) => named_or(name, or_agents_file(default, search)),
+            _ => or_agents_file(default, search),
+        },
+    }
+}
+
+/// Which files of this host a command considers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Search<'a> {
+    /// Only the defaults and the agents' files, as `patronictl` does.
+    Agents,
+    /// Also the files of named clusters that are stopped.
+    Clusters,
+    /// First the file of the cluster with this name.
+    Named(&'a str),
+}
+
+/// The default remains for a cluster of other hosts, which may share its DCS.
+fn named_or(name: &str, default: Result<Found>) -> Result<Found> {
+    let in_home = default.as_ref().is_ok_and(|it| it.file.ends_with(IN_HOME));
+    match host_clusters::find(name) {
+        Ok(Some(cluster)) if cluster.is_named() || !in_home => match default {
+            Ok(default) if is_same_path(&default.file, &cluster.found.file) => Ok(default),
+            _ => cluster.found.selected_as(name).readable(),
+        },
+        Err(ambiguity) if !in_home => Err(ambiguity),
+        _ => default,
     }
 }
 
@@ -62,7 +121,7 @@ pub fn for_cluster(variables: &HashMap<String, String>, has_dcs_url: bool) -> Re
 pub fn for_node(variables: &HashMap<String, String>) -> Result<Found> {
     match from_variable(variables).filter(|file| is_for_node(file)) {
         Some(file) => Ok(file.into()),
-        None => or_agents_file(for_new_agent(variables)),
+        None => or_agents_file(for_new_agent(variables), Search::Clusters),
     }
 }
 
@@ -83,34 +142,50 @@ fn is_for_node(file: &Path) -> bool {
 }
 
 /// Replaces a default that is unusable, or is only the sample, by the file of this host's agent.
-fn or_agents_file(default: Result<PathBuf>) -> Result<Found> {
+fn or_agents_file(default: Result<PathBuf>, search: Search) -> Result<Found> {
     if default.as_ref().is_ok_and(|file| !is_sample(file)) {
         return default.map(Found::from);
     }
-    let mut candidates = candidates();
+    let mut candidates = of_agents();
+    if search != Search::Agents {
+        for cluster in host_clusters::list() {
+            let file = &cluster.found.file;
+            let is_listed = candidates.iter().any(|(it, _)| it.file == *file);
+            if cluster.is_named() && !is_listed && file != Path::new(OF_AGENT) {
+                let description = file.display().to_string();
+                candidates.push((cluster.found, description));
+            }
+        }
+    }
     if candidates.len() > 1 {
         let names = Vec::from_iter(candidates.into_iter().map(|(_, name)| name));
         bail!(
             "this host has several configuration files: {}",
             printable(names.join(", ")),
-            hint = "specify the file with -c"
+            hint = "specify the cluster's name or its file with -c"
         );
     }
     let Some((found, _)) = candidates.pop() else {
         return default.map(Found::from);
     };
-    first(std::slice::from_ref(&found.file), |_| true).map(|_| found)
+    found.readable()
 }
 
 /// The distinct files of the running and enabled agents, or else those in Patroni's usual
 /// locations, each with a description.
-fn candidates() -> Vec<(Found, String)> {
+pub fn of_agents() -> Vec<(Found, String)> {
     let mut agents = host_agents::list();
     agents.retain(|it| it.pid.is_some() || !is_sample(&it.file));
     let of_agent = |agent: HostAgent| {
         let name = format!("{} of {agent}", agent.file.display());
-        let (file, variables) = (agent.file, agent.variables);
-        (Found { file, variables }, name)
+        let variables = agent.variables;
+        (
+            Found {
+                variables,
+                ..agent.file.into()
+            },
+            name,
+        )
     };
     let mut all: Vec<_> = agents.into_iter().map(of_agent).collect();
     if all.is_empty() {
@@ -125,12 +200,17 @@ fn candidates() -> Vec<(Found, String)> {
     distinct
 }
 
-fn patroni_files() -> impl Iterator<Item = PathBuf> {
-    let entries = Path::new(PATRONI_DIRECTORY).read_dir();
-    let entries = entries.into_iter().flatten().flatten();
+/// Sorted, and empty if the directory is unreadable.
+pub fn yaml_files(directory: &Path) -> Vec<PathBuf> {
+    let entries = directory.read_dir().into_iter().flatten().flatten();
     let mut files: Vec<_> = entries.map(|it| it.path()).collect();
     files.retain(|it| it.extension().is_some_and(|it| it == "yml" || it == "yaml"));
     files.sort();
+    files
+}
+
+fn patroni_files() -> impl Iterator<Item = PathBuf> {
+    let mut files = yaml_files(Path::new(PATRONI_DIRECTORY));
     files.extend(PATRONI_FILES.map(PathBuf::from));
     files
         .into_iter()
@@ -139,7 +219,7 @@ fn patroni_files() -> impl Iterator<Item = PathBuf> {
 
 /// Compares values instead of the text, because a package upgrade keeps the sample of an earlier
 /// release.
-fn is_sample(file: &Path) -> bool {
+pub fn is_sample(file: &Path) -> bool {
     let has_sample_values = |tree: Value| {
         tree["scope"] == "demo"
             && tree["name"] == "pg1"

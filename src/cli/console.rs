@@ -1,6 +1,7 @@
 //! The standard streams and prompts of a command, and its possible outcomes.
 
 use super::colour::{Colour, Palette};
+use super::hints;
 use parking_lot::Mutex;
 use pgherd_node_config::encoding::text_of;
 use pgherd_types::{Error, Instant, ResultExt, err};
@@ -75,6 +76,8 @@ pub struct Console {
     printed_at: Cell<Instant>,
     /// What continues in the cluster if the command is interrupted now.
     unfinished: RefCell<Option<Error>>,
+    /// The cluster's name for the commands in hints, on standard output and on standard error.
+    hint_names: RefCell<[Option<String>; 2]>,
 }
 
 impl Console {
@@ -114,7 +117,15 @@ impl Console {
             error_palette: Palette::default(),
             printed_at: Cell::default(),
             unfinished: RefCell::default(),
+            hint_names: RefCell::default(),
         }
+    }
+
+    /// Adds `-c NAME` to the commands in later messages. Standard output that is data must stay as
+    /// it is.
+    pub fn name_in_hints(&self, name: Option<String>, also_in_output: bool) {
+        self.hint_names
+            .replace([name.clone().filter(|_| also_in_output), name]);
     }
 
     /// The time of the last output on either stream.
@@ -144,12 +155,14 @@ impl Console {
 
     /// Writes a line to standard output.
     pub fn print(&self, line: impl Display) -> Result<(), Stop> {
+        let line = hints::for_cluster(&line.to_string(), self.hint_names.borrow()[0].as_deref());
         self.write(&format!("{line}\n"))
     }
 
     /// Writes a line to standard error. A failure is ignored because it cannot be reported.
     pub fn print_error(&self, line: impl Display) {
         self.printed_at.set(pgherd_clock::boottime());
+        let line = hints::for_cluster(&line.to_string(), self.hint_names.borrow()[1].as_deref());
         let _ = writeln!(self.err.borrow_mut(), "{line}");
     }
 

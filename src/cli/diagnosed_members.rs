@@ -2,6 +2,7 @@
 //! DCS is down, so they fall back to the agent that the configuration file belongs to.
 
 use super::console::Stop;
+use super::remote::Remote;
 use super::selection::named_or_leader_first;
 use super::session::Session;
 use awc::http::Method;
@@ -17,8 +18,15 @@ pub async fn find(
     scope: &str,
     named: Option<&String>,
 ) -> Result<Vec<Member>, Stop> {
-    let local = session.local_agent(scope).map(local_member);
     let is_wanted = |local: &Member| named.is_none_or(|name| name == local.name.as_str());
+    // Only the member at the URL is known to be reachable.
+    if let Some(member) = session.remote.as_ref().map(Remote::member) {
+        return Ok(vec![match named {
+            Some(name) if !is_wanted(&member) => known_to(session, &member, name).await?,
+            _ => member,
+        }]);
+    }
+    let local = session.local_agent(scope).map(local_member);
     let cause = match session.cluster(scope).await {
         Ok(cluster) => {
             // The key of an agent that cannot reach the DCS expires.
@@ -88,7 +96,7 @@ pub fn configured(session: &Session<'_>, scope: &str) -> Vec<Member> {
     members
 }
 
-/// Looks up another member in the cluster state that the local agent read last.
+/// Looks up another member in the cluster state that this agent read last.
 async fn known_to(session: &Session<'_>, local: &Member, name: &str) -> Result<Member, Stop> {
     let request = Request::new(Method::GET, "/cluster", RESPONSE_TIMEOUT);
     let failure = format!("could not look up the address of {name}");
@@ -109,7 +117,7 @@ async fn known_to(session: &Session<'_>, local: &Member, name: &str) -> Result<M
     }
 }
 
-fn member(name: MemberName, api_url: &str) -> Member {
+pub fn member(name: MemberName, api_url: &str) -> Member {
     let doc = MemberDoc {
         api_url: Some(api_url.to_owned()),
         ..MemberDoc::default()

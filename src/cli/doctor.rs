@@ -4,7 +4,7 @@ mod bundle;
 mod redaction;
 
 use super::run::is_for_witness;
-use super::{check, fail};
+use super::{check, fail, with_cluster_name};
 use crate::doctor::{
     CONFIGURATION_REMEDY, Diagnosis, Report, diagnose, diagnose_witness, is_running_as_witness,
 };
@@ -53,7 +53,7 @@ pub fn doctor(file: &Path, arguments: &DoctorArguments) -> ExitCode {
     }
     match arguments.format {
         Format::Pretty => print_text(&report),
-        Format::Json => println!("{}", json!(report)),
+        Format::Json => println!("{}", with_cluster_name(json!(report))),
     }
     ExitCode::from(u8::from(!report.problems.is_empty()))
 }
@@ -101,11 +101,15 @@ fn print_text(
     }: &Report,
 ) {
     println!("Examining {file}");
-    problems.iter().for_each(|problem| println!("{problem}"));
-    advice.iter().for_each(|item| println!("Advice: {item}"));
+    problems
+        .iter()
+        .for_each(|problem| println!("{}", with_cluster_name(problem)));
+    advice
+        .iter()
+        .for_each(|item| println!("Advice: {}", with_cluster_name(item)));
     notes
         .iter()
-        .for_each(|note| println!("Note: {}", note.message));
+        .for_each(|note| println!("Note: {}", with_cluster_name(&note.message)));
     for same_cause in skipped.chunk_by(|a, b| a.cause == b.cause) {
         let checks: Vec<_> = same_cause.iter().map(|it| it.check).collect();
         println!(

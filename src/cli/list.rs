@@ -84,7 +84,7 @@ pub async fn list(session: &Session<'_>, arguments: &ListArguments) -> Outcome {
         &scopes,
         &arguments.repeat,
         arguments.timestamp,
-        |scope, cluster| {
+        |session, scope, cluster| {
             members_text(
                 session,
                 scope,
@@ -104,7 +104,7 @@ pub async fn topology(session: &Session<'_>, arguments: &TopologyArguments) -> O
         &scopes,
         &arguments.repeat,
         false,
-        |scope, cluster| session.with_footer(&topology_table(scope, cluster), cluster),
+        |session, scope, cluster| session.with_footer(&topology_table(scope, cluster), cluster),
     )
     .await
 }
@@ -131,7 +131,7 @@ async fn print_repeatedly(
     scopes: &[String],
     repeat: &Repeat,
     timestamp: bool,
-    text: impl Fn(&str, &Cluster) -> String,
+    text: impl Fn(&Session, &str, &Cluster) -> String,
 ) -> Outcome {
     let pause = repeat.pause()?;
     if scopes.is_empty() {
@@ -141,6 +141,8 @@ async fn print_repeatedly(
         session.console.warn(session.missing_scope());
         return Ok(Verdict::Done);
     }
+    let further = scopes.iter().map(|it| session.for_further_cluster(it));
+    let further: Vec<_> = further.collect::<Result<_, _>>()?;
     loop {
         if pause.is_some() && session.console.terminal {
             session.console.write(CLEAR)?;
@@ -149,9 +151,13 @@ async fn print_repeatedly(
             session.console.print(schedule::stamp_seconds())?;
         }
         let mut verdict = Verdict::Done;
-        for scope in scopes {
+        for (scope, own) in scopes.iter().zip(&further) {
+            let session = own.as_ref().unwrap_or(session);
+            session
+                .console
+                .name_in_hints(session.name_for_hints.clone(), true);
             let cluster = session.read_cluster(scope).await?;
-            session.console.print(text(scope, &cluster))?;
+            session.console.print(text(session, scope, &cluster))?;
             if let Some(error) = session.unknown_cluster(scope, &cluster).await {
                 session.console.error(&error);
                 verdict = Verdict::Refused;

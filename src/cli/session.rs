@@ -1,15 +1,18 @@
 //! State shared by all cluster commands: the configuration, the DCS client and the REST client.
 
 use super::colour::Colour;
+use super::config_file::{Found, Search};
 use super::console::{Console, Outcome, Stop, Verdict};
+use super::remote::{self, Remote};
 use super::table::Table;
-use super::{config_file, dcs_url, members};
+use super::{config_file, dcs_url, host_clusters, members};
 use awc::http::Method;
 use clap::Args;
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request, RequestError, Response, Rest};
 use pgherd_dcs::{Backend, Dcs, DcsOptions};
 use pgherd_node_config::store::Store;
 use pgherd_node_config::{ClientSettings, NodeSettings, Source};
+use pgherd_tls::{ClientFiles, Unnamed};
 use pgherd_types::{Cluster, DcsError, Error, Member, MemberName, Result, bail, err, suggestion};
 use serde_json::Value;
 use std::collections::HashMap;
@@ -56,8 +59,9 @@ impl CalledAs {
 #[derive(Args, Clone, Default, PartialEq, Eq, Debug)]
 pub struct Connection {
     /// Configuration file that provides the DCS address and the default cluster, such as the
-    /// agent's [default: PATRONICTL_CONFIG_FILE, ~/.config/patroni/patronictl.yaml,
-    /// /etc/pgherd/pgherd.yml, or the file of this host's agent].
+    /// agent's, or the name of a cluster of this host [default: PATRONICTL_CONFIG_FILE,
+    /// /etc/pgherd/CLUSTER.yml, ~/.config/patroni/patronictl.yaml, /etc/pgherd/pgherd.yml, or the
+    /// file of this host's agent].
     #[arg(short = 'c', long = "config-file", value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// DCS address, as `[etcd3://][host][:port][/namespace]`. The other schemes are `etcd://` for
@@ -68,6 +72,16 @@ pub struct Connection {
     /// Do not verify the TLS certificates of members.
     #[arg(short = 'k', long)]
     insecure: bool,
+    /// REST API of a member, as `http[s]://host:port`, in place of a configuration file and the DCS.
+    /// Only for `status`, `list`, `topology`, `explain`, `events` and `history`.
+    #[arg(long, value_name = "URL")]
+    pub url: Option<String>,
+    /// CA certificate that verifies the member of --url [default: the system's CAs].
+    #[arg(long, value_name = "FILE")]
+    cacert: Option<PathBuf>,
+    /// The command's first CLUSTER argument, which can select the configuration file.
+    #[arg(skip)]
+    pub named_cluster: Option<String>,
 }
 
 /// A command's own arguments plus the connection options.
@@ -93,7 +107,15 @@ impl Connection {
             config: self.config.clone().or_else(|| other.config.clone()),
             dcs_url: self.dcs_url.clone().or_else(|| other.dcs_url.clone()),
             insecure: self.insecure || other.insecure,
+            url: self.url.clone().or_else(|| other.url.clone()),
+            cacert: self.cacert.clone().or_else(|| other.cacert.clone()),
+            named_cluster: (self.named_cluster.clone()).or_else(|| other.named_cluster.clone()),
         }
+    }
+
+    /// True if an option specifies where the cluster is.
+    pub fn selects_cluster(&self) -> bool {
+        self.config.is_some() || self.dcs_url.is_some() || self.url.is_some()
     }
 }
 
@@ -109,6 +131,12 @@ pub struct Session<'a> {
     backend: OnceCell<Backend>,
     /// The configuration file, or the reason why there is none.
     file: Result<PathBuf>,
+    /// The value of `-c` for the commands in hints, unless the cluster is the host's default.
+    pub name_for_hints: Option<String>,
+    /// Replaces the DCS and the configuration file.
+    pub remote: Option<Remote>,
+    /// The options and variables from before a file was chosen.
+    invocation: (Connection, HashMap<String, String>),
 }
 
 impl<'a> Session<'a> {
@@ -120,24 +148,38 @@ impl<'a> Session<'a> {
         console: &'a Console,
     ) -> Result<Self, Stop> {
         let mut variables: HashMap<_, _> = variables.into_iter().collect();
+        let invocation = (connection.clone(), variables.clone());
+        if connection.cacert.is_some() {
+            return Err(Stop::Usage(err!(
+                "--cacert requires --url",
+                hint = "in a configuration file, set ctl.cacert"
+            )));
+        }
         let given = |name: &str| variables.get(name).filter(|text| !text.is_empty());
         let url = connection.dcs_url.as_ref().or_else(|| given("DCS_URL"));
         let url = url.cloned();
-        let explicit = connection.config.clone();
-        let file = match explicit.or_else(|| config_file::from_variable(&variables)) {
-            Some(file) => {
-                require_readable(&file, called_as)?;
-                Ok(file)
-            }
-            None => config_file::for_cluster(&variables, url.is_some()).map(|found| {
-                variables = found
-                    .variables
-                    .into_iter()
-                    .chain(variables.drain())
-                    .collect();
-                found.file
-            }),
+        let is_pgherd = called_as == CalledAs::Pgherd;
+        let explicit = match connection.config.clone() {
+            Some(given) if is_pgherd => Some(host_clusters::resolve(given)?),
+            given => (given.or_else(|| config_file::from_variable(&variables))).map(Found::from),
         };
+        let search = match &connection.named_cluster {
+            _ if !is_pgherd => Search::Agents,
+            Some(name) => Search::Named(name),
+            None => Search::Clusters,
+        };
+        let found = match explicit {
+            Some(found) => {
+                require_readable(&found.file, called_as)?;
+                Ok(found)
+            }
+            None => config_file::for_cluster(&variables, url.is_some(), search),
+        };
+        let name_for_hints = found.as_ref().ok().and_then(Found::name_for_hints);
+        let file = found.map(|found| {
+            variables = (found.variables.into_iter().chain(variables.drain())).collect();
+            found.file
+        });
         let url = url.map(|url| dcs_url::parse(&url)).transpose()?;
         let settings =
             pgherd_node_config::load_client(file.as_deref().ok(), variables.clone(), url);
@@ -156,7 +198,64 @@ impl<'a> Session<'a> {
             backend: OnceCell::new(),
             connection: Connection::with_file(file.clone().ok()).or(connection),
             file,
+            name_for_hints: name_for_hints.filter(|_| is_pgherd),
+            remote: None,
+            invocation,
         })
+    }
+
+    /// Begins a session that reads the cluster from the member at `url`. No file and no variable
+    /// configures it, so the credentials of a local cluster cannot be sent to that address.
+    pub async fn begin_remote(
+        called_as: CalledAs,
+        (connection, url): (&Connection, &str),
+        variables: impl IntoIterator<Item = (String, String)>,
+        console: &'a Console,
+    ) -> Result<Self, Stop> {
+        if connection.config.is_some() || connection.dcs_url.is_some() {
+            return Err(Stop::Usage(err!(
+                "--url cannot be combined with -c or --dcs-url"
+            )));
+        }
+        let url = remote::parse_url(url)?;
+        let files = ClientFiles {
+            authorities: connection.cacert.clone(),
+            insecure: connection.insecure,
+            ..ClientFiles::default()
+        };
+        if files.authorities.is_some() {
+            let tls = files
+                .read()
+                .and_then(|it| it.for_members(Unnamed::Verified));
+            tls.map_err(|cause| cause.context("--cacert"))?;
+        }
+        let rest = Rest::new(files, None);
+        let remote = Remote::open(&rest, url).await?;
+        let mut settings = pgherd_node_config::load_client(None, [], None).map_err(Error::from)?;
+        settings.scope = Some(remote.scope.clone());
+        Ok(Self {
+            console,
+            variables: variables.into_iter().collect(),
+            rest,
+            called_as,
+            settings,
+            connection: connection.clone(),
+            backend: OnceCell::new(),
+            file: Err(err!("--url uses no configuration file")),
+            name_for_hints: None,
+            remote: Some(remote),
+            invocation: Default::default(),
+        })
+    }
+
+    /// The session for a further CLUSTER argument, which may have a file of its own.
+    pub fn for_further_cluster(&self, name: &str) -> Result<Option<Self>, Stop> {
+        let (mut connection, variables) = self.invocation.clone();
+        let first = connection.named_cluster.replace(name.to_owned());
+        if first.is_none_or(|first| first == name) {
+            return Ok(None);
+        }
+        Self::begin(self.called_as, &connection, variables, self.console).map(Some)
     }
 
     /// A new session, if the configuration of the DCS has changed.
@@ -174,6 +273,9 @@ impl<'a> Session<'a> {
 
     /// Returns the given cluster name, or else the configured scope.
     pub fn scope(&self, named: Option<&String>) -> Result<String, Stop> {
+        if let Some((remote, named)) = self.remote.as_ref().zip(named) {
+            remote.require_scope(named)?;
+        }
         let scope = named.or(self.settings.scope.as_ref()).cloned();
         scope.ok_or_else(|| Stop::Error(self.missing_scope()))
     }
@@ -344,6 +446,9 @@ impl<'a> Session<'a> {
 
     /// Reads the state of a cluster that need not exist.
     pub async fn read_cluster(&self, scope: &str) -> Result<Cluster, Stop> {
+        if let Some(remote) = &self.remote {
+            return Ok(remote.read_cluster(&self.rest, scope).await?);
+        }
         let reading = self.dcs(scope).await?.read(deadline()).await;
         reading
             .map(|reading| reading.cluster)
@@ -411,7 +516,10 @@ impl<'a> Session<'a> {
         } else {
             tried.join("; ")
         };
-        Err(err!("{error_prefix} ({tried})").into())
+        let hint =
+            "if the member's advertised address is unreachable from here, pass its URL as --url";
+        let hint = self.remote.as_ref().map(|_| hint);
+        Err(err!("{error_prefix} ({tried})").with_hints(hint).into())
     }
 
     /// Prints the member table and its footer.
@@ -443,6 +551,7 @@ impl<'a> Session<'a> {
             let hint = members::failover_hint_line(cluster).filter(|_| waiting.is_some());
             let lines = waiting.into_iter().chain(hint);
             notes.extend(lines.map(|it| members::Note(None, it)));
+            notes.extend(self.remote.iter().flat_map(Remote::notes));
         }
         notes
     }

@@ -2,11 +2,13 @@
 //! is the conclusion, and the exit code is 0, 1 or 2. An unknown status is critical. Patroni has no
 //! such document, so `patroni` observes its clusters.
 
+pub mod all;
 mod patroni;
 
 use super::colour::{Colour, Palette};
 use super::console::{Console, Outcome, Stop, Verdict};
 use super::diagnosed_members::configured;
+use super::remote::Remote;
 use super::session::{Session, leader_first};
 use super::store::query_status;
 use awc::http::Method;
@@ -34,6 +36,9 @@ pub struct StatusArguments {
     /// Name of the cluster [default: the cluster of the configuration file].
     #[arg(value_name = "CLUSTER")]
     cluster: Option<String>,
+    /// Show every cluster of this host, one line each, and exit with the worst status.
+    #[arg(long, conflicts_with = "cluster")]
+    pub all: bool,
     /// Output format.
     #[arg(short, long, value_enum, default_value = "pretty")]
     format: Format,
@@ -49,10 +54,7 @@ enum Format {
 
 pub async fn status(session: &Session<'_>, arguments: &StatusArguments) -> Outcome {
     let scope = session.scope(arguments.cluster.as_ref())?;
-    let summary = match read_cluster(session, &scope).await {
-        Ok(cluster) => summary_of(session, &scope, &cluster).await?,
-        Err(cause) => summary_without_dcs(session, &scope, cause).await?,
-    };
+    let summary = summary(session, &scope).await?;
     let output = match arguments.format {
         Format::Pretty => with_colour(&text(&summary), summary.level, session.console.palette),
         Format::Json => json!(summary).to_string(),
@@ -76,6 +78,29 @@ pub fn report_failure(console: &Console, arguments: &StatusArguments, stop: &Sto
         Format::Json => json!({"level": level, "error": cause}).to_string(),
     });
     exit_code(level)
+}
+
+async fn summary(session: &Session<'_>, scope: &str) -> Result<Summary, Stop> {
+    if let Some(remote) = &session.remote {
+        return Ok(remote_summary(session, remote).await?);
+    }
+    match read_cluster(session, scope).await {
+        Ok(cluster) => Ok(summary_of(session, scope, &cluster).await?),
+        Err(cause) => summary_without_dcs(session, scope, cause).await,
+    }
+}
+
+/// An agent of pgherd probes the other members itself, so their addresses need not be reachable
+/// from here. Patroni does not show which of the others run pgherd.
+async fn remote_summary(session: &Session<'_>, remote: &Remote) -> Result<Summary> {
+    if !remote.runs_patroni {
+        return first_summary(session, &[remote.member()]).await;
+    }
+    let cluster = read_cluster(session, &remote.scope).await?;
+    let members = Vec::from_iter(leader_first(&cluster).into_iter().cloned());
+    let observed = patroni::summary(session, &remote.scope, &cluster);
+    let (reported, observed) = join(first_summary(session, &members), observed).await;
+    reported.or(observed)
 }
 
 /// Fails unless the cluster has members.
@@ -195,6 +220,17 @@ fn with_colour(text: &str, level: Level, palette: Palette) -> String {
     text.replacen(label(level), &palette.paint(colour, label(level)), 1)
 }
 
+/// The level, the cluster and the verdict that decides the level.
+fn headline(summary: &Summary) -> String {
+    let store = summary.store.as_ref().map(|store| &store.verdict);
+    let verdicts = [&summary.health, &summary.failover, &summary.data_loss];
+    let mut all = verdicts.into_iter().chain(store);
+    let decisive = all.find(|verdict| verdict.level == summary.level);
+    let conclusion = &decisive.unwrap_or(&summary.health).text;
+    let text = plain(format!("{}: {conclusion}", summary.scope));
+    format!("{}: {text}", label(summary.level))
+}
+
 fn text(summary: &Summary) -> String {
     let verdicts = [
         ("Healthy", &summary.health),
@@ -202,14 +238,10 @@ fn text(summary: &Summary) -> String {
         ("Data loss possible", &summary.data_loss),
     ];
     let store = summary.store.as_ref().map(|store| &store.verdict);
-    let mut all = verdicts.iter().map(|(_, verdict)| *verdict).chain(store);
-    let decisive = all.find(|verdict| verdict.level == summary.level);
-    let conclusion = &decisive.unwrap_or(&summary.health).text;
     let row = |name: &str, text: &dyn std::fmt::Display| {
         format!("{:<20}{}", format!("{name}:"), plain(text))
     };
-    let headline = plain(format!("{}: {conclusion}", summary.scope));
-    let mut lines = vec![format!("{}: {headline}", label(summary.level))];
+    let mut lines = vec![headline(summary)];
     let [health, failover, data_loss] = verdicts.map(|(name, verdict)| {
         let answer = match verdict.answer {
             Answer::Yes => "yes",

@@ -69,7 +69,7 @@ fn on_host(script: &str) -> Option<String> {
     Some(String::from_utf8(output.stdout).expect("UTF-8"))
 }
 
-fn assert_lines(script: &str, expected: &[&str]) {
+pub fn assert_lines(script: &str, expected: &[&str]) {
     let Some(output) = on_host(script) else {
         return;
     };

@@ -129,6 +129,7 @@ impl Rest {
     }
 
     /// Builds a request with the member's name in a header, so that any other member rejects it.
+    /// An empty name stands for whichever member is at the address.
     fn request(
         &self,
         member: &Member,
@@ -140,8 +141,9 @@ impl Rest {
             false => self.http.clone(),
         };
         let mut request = client.request(method, url);
-        if let Ok(name) =
-            HeaderValue::from_bytes(addressee(&self.scope.borrow(), &member.name).as_bytes())
+        if !member.name.as_str().is_empty()
+            && let Ok(name) =
+                HeaderValue::from_bytes(addressee(&self.scope.borrow(), &member.name).as_bytes())
         {
             request = request.insert_header((MEMBER_HEADER, name));
         }
@@ -284,10 +286,11 @@ impl Rest {
             .await?;
         let mut response = sent.map_err(|e| send_failure(url, &e))?;
         if response.headers().contains_key(STAND_IN_HEADER) {
+            let name = Some(member.name.as_str()).filter(|it| !it.is_empty());
             return Err(RequestError::NotSent(err!(
                 "{url}: the agent is not running",
                 hint = "start pgherd on {}",
-                member.name
+                name.unwrap_or("that host")
             )));
         }
         let body = response.body().limit(BODY_BYTES_MAX).await;

@@ -37,7 +37,7 @@ type Requests = Arc<Mutex<Vec<String>>>;
 
 /// A mock of a member's REST API.
 pub struct Member {
-    port: u16,
+    pub port: u16,
     responses: Responses,
     requests: Requests,
     server: actix_web::dev::ServerHandle,

@@ -41,3 +41,35 @@ fn a_read_over_plain_http_has_no_password_unless_a_proxy_demands_it() {
         assert_eq!(member.take_requests(), expected);
     }
 }
+
+#[test]
+fn the_url_of_a_patroni_member_provides_the_list_and_the_status() {
+    let stage = Stage::new(&["a"]);
+    let member = &stage.members["a"];
+    let url = format!("http://127.0.0.1:{}", member.port);
+    let status = json!({"state": "running", "role": "primary", "timeline": 1,
+        "xlog": {"location": 64}, "database_system_identifier": "7",
+        "patroni": {"version": "4.1.4", "scope": "test", "name": "a"}});
+    let cluster = json!({"members": [{"name": "a", "role": "leader", "state": "running",
+        "host": "db1", "port": 5432, "timeline": 1}]});
+    for (route, document) in [
+        ("GET /patroni", &status),
+        ("GET /summary", &status),
+        ("GET /explain", &status),
+        ("GET /cluster", &cluster),
+        ("GET /history", &json!([])),
+        ("GET /config", &json!({"ttl": 30})),
+    ] {
+        member.respond_with(route, 200, &document.to_string());
+    }
+    for (command, code, part) in [
+        ("list", 0, "Cluster: test (7)"),
+        ("history", 0, "New Leader"),
+        ("status", 1, "a (leader, running)"),
+        ("explain", 1, "a runs Patroni"),
+    ] {
+        let output = stage.run_bare("pgherd", &[command, "--url", &url], "", |_| false);
+        let text = format!("{}{}", output.out, output.err);
+        assert!(output.code == code && text.contains(part), "{output:?}");
+    }
+}
