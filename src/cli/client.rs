@@ -231,7 +231,7 @@ where
             if let ClientCommand::Status(arguments) = command
                 && arguments.own.all
             {
-                return status::all::status(console, &connection, &arguments.own).await;
+                return Box::pin(status::all::status(console, &connection, &arguments.own)).await;
             }
             // The configuration file may be invalid until it has a secret.
             if let ClientCommand::Store(StoreCommand::Secret) = command {
@@ -247,7 +247,7 @@ where
                 None => Session::begin(called_as, &connection, variables, console)?,
             };
             console.name_in_hints(session.name_for_hints.clone(), !command.prints_data());
-            command.run(&session).await
+            Box::pin(command.run(&session)).await
         };
         tokio::select! {
             biased;

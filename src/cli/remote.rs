@@ -170,7 +170,7 @@ async fn status(rest: &Rest, url: &str) -> Result<Status> {
 /// The request names no member, so any member at the URL responds.
 async fn get(rest: &Rest, url: &str, path: &str) -> Result<Response> {
     let any = member(MemberName::default(), url);
-    let response = rest.call(&any, Request::new(Method::GET, path, TIMEOUT));
+    let response = Box::pin(rest.call(&any, Request::new(Method::GET, path, TIMEOUT)));
     response.await.map_err(|error| {
         let error = Error::from(error);
         let text = error.cause();

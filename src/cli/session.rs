@@ -447,7 +447,8 @@ impl<'a> Session<'a> {
     /// Reads the state of a cluster that need not exist.
     pub async fn read_cluster(&self, scope: &str) -> Result<Cluster, Stop> {
         if let Some(remote) = &self.remote {
-            return Ok(remote.read_cluster(&self.rest, scope).await?);
+            // Unboxed, the concurrent requests would enlarge the future of every command.
+            return Ok(Box::pin(remote.read_cluster(&self.rest, scope)).await?);
         }
         let reading = self.dcs(scope).await?.read(deadline()).await;
         reading

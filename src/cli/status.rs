@@ -82,7 +82,7 @@ pub fn report_failure(console: &Console, arguments: &StatusArguments, stop: &Sto
 
 async fn summary(session: &Session<'_>, scope: &str) -> Result<Summary, Stop> {
     if let Some(remote) = &session.remote {
-        return Ok(remote_summary(session, remote).await?);
+        return Ok(Box::pin(remote_summary(session, remote)).await?);
     }
     match read_cluster(session, scope).await {
         Ok(cluster) => Ok(summary_of(session, scope, &cluster).await?),
