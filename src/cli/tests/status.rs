@@ -48,7 +48,7 @@ fn the_url_of_a_patroni_member_provides_the_list_and_the_status() {
     let member = &stage.members["a"];
     let url = format!("http://127.0.0.1:{}", member.port);
     let status = json!({"state": "running", "role": "primary", "timeline": 1,
-        "xlog": {"location": 64}, "database_system_identifier": "7",
+        "xlog": {"location": 64}, "database_system_identifier": "7300000000000000001",
         "patroni": {"version": "4.1.4", "scope": "test", "name": "a"}});
     let cluster = json!({"members": [{"name": "a", "role": "leader", "state": "running",
         "host": "db1", "port": 5432, "timeline": 1}]});
@@ -63,7 +63,7 @@ fn the_url_of_a_patroni_member_provides_the_list_and_the_status() {
         member.respond_with(route, 200, &document.to_string());
     }
     for (command, code, part) in [
-        ("list", 0, "Cluster: test (7)"),
+        ("list", 0, "Cluster: test (7300000000000000001)"),
         ("history", 0, "New Leader"),
         ("status", 1, "a (leader, running)"),
         ("explain", 1, "a runs Patroni"),
