@@ -53,7 +53,11 @@ if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
 %preun
 # An upgrade does not stop the agent. On removal, the agent shuts down PostgreSQL cleanly and
 # releases the leader lock.
-if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then systemctl --no-reload disable --now pgherd.service pgherd-witness.service || :; fi
+if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
+    systemctl --no-reload disable --now pgherd.service pgherd-witness.service || :
+    systemctl --no-reload disable pgherd@.service pgherd-witness@.service || :
+    systemctl stop 'pgherd@*.service' 'pgherd-witness@*.service' || :
+fi
 
 %postun
 if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
@@ -97,7 +101,9 @@ fi
 %attr(-, root, root) /usr/bin/pgherd
 %attr(-, root, root) /usr/lib/systemd/system-generators/pgherd-generator
 %attr(-, root, root) /usr/lib/systemd/system/pgherd.service
+%attr(-, root, root) /usr/lib/systemd/system/pgherd@.service
 %attr(-, root, root) /usr/lib/systemd/system/pgherd-witness.service
+%attr(-, root, root) /usr/lib/systemd/system/pgherd-witness@.service
 %attr(-, root, root) /usr/share/man/man1/pgherd*.1.gz
 %attr(-, root, root) /usr/share/bash-completion/completions/pgherd
 %attr(-, root, root) /usr/share/zsh/site-functions/_pgherd
