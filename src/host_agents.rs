@@ -15,6 +15,9 @@ pub use unit::Unit;
 /// The default `PATH` of a systemd service.
 const SERVICE_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
+/// The directory of the files that `pgherd.service` and `pgherd@.service` read.
+const DIRECTORY: &str = "/etc/pgherd";
+
 /// An agent that is running, or that a unit starts at boot.
 pub struct HostAgent {
     /// The absolute path of the configuration file or directory.
@@ -69,8 +72,29 @@ pub fn service_for(agents: &[HostAgent], file: &Path) -> String {
     let mut units = in_use.chain(&installed).flatten();
     match units.find(|unit| is_same_path(&unit.file, file)) {
         Some(unit) => unit.name.trim_end_matches(".service").to_owned(),
-        None => "pgherd".to_owned(),
+        None => own_service(file, false).unwrap_or_else(|| "pgherd".to_owned()),
     }
+}
+
+/// The packaged service that reads this file, if there is one.
+pub fn own_service(file: &Path, is_witness: bool) -> Option<String> {
+    let base = if is_witness {
+        "pgherd-witness"
+    } else {
+        "pgherd"
+    };
+    match instance_of(file) {
+        Some(instance) => Some(format!("{base}@{instance}")),
+        None => (file == Path::new(DIRECTORY).join("pgherd.yml")).then(|| base.to_owned()),
+    }
+}
+
+/// The name under which `pgherd@.service` reads this file.
+pub fn instance_of(file: &Path) -> Option<&str> {
+    let name = file.strip_prefix(DIRECTORY).ok()?.to_str()?;
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
+    name.strip_suffix(".yml")
+        .filter(|it| !["", "pgherd"].contains(it) && it.chars().all(is_allowed))
 }
 
 impl HostAgent {

@@ -3,8 +3,8 @@
 //!
 //! - A new cluster: `cluster`, `plan`, `replication`, `access`, `backups`, `passwords`,
 //!   `standby_plan`.
-//! - One of its machines: `machine`, `resources`, `memory`, `tuning`, `service_user`, `template`,
-//!   `repetition`.
+//! - One of its machines: `machine`, `host`, `ports`, `resources`, `memory`, `tuning`,
+//!   `service_user`, `template`, `repetition`.
 //! - Joining: `join_token`, `token`, `invitation`, `source_cluster`.
 //! - An existing server: `running_server`, `adoption`.
 
@@ -12,12 +12,14 @@ mod access;
 mod adoption;
 mod backups;
 mod cluster;
+mod host;
 mod invitation;
 pub mod join_token;
 mod machine;
 mod memory;
 mod passwords;
 mod plan;
+mod ports;
 mod repetition;
 mod replication;
 mod resources;
@@ -46,8 +48,9 @@ use std::process::ExitCode;
 
 #[derive(Args)]
 pub struct InitArguments {
-    /// Configuration file to create; it is never overwritten [default: /etc/pgherd/pgherd.yml with
-    /// --members or --join, otherwise standard output].
+    /// Configuration file to create; it is never overwritten [default: with --members or --join,
+    /// /etc/pgherd/pgherd.yml, or /etc/pgherd/CLUSTER.yml if another cluster has that file; otherwise
+    /// standard output].
     #[arg(value_name = "FILE")]
     pub file: Option<PathBuf>,
     /// Connection string or URL for a superuser connection to the running server [default: the same

@@ -3,9 +3,11 @@
 use super::access::Access;
 use super::adoption::Adoption;
 use super::backups::{self, BackupArguments};
+use super::host::{self, Host};
 use super::invitation::Invitation;
 use super::machine::Machine;
 use super::plan::Plan;
+use super::ports::{self, Listener, Ports};
 use super::replication::Replication;
 use super::resources::Resources;
 use super::service_user::{ServiceUser, is_sample};
@@ -14,6 +16,7 @@ use super::tuning::Tuning;
 use super::{host_name, repetition, template};
 use crate::cli::config_file::OF_AGENT;
 use crate::cli::installed_postgres;
+use crate::host_agents::{instance_of, own_service};
 use clap::{ArgGroup, Args};
 use pgherd_agent::wire;
 use pgherd_node_config::generated::GeneratedFile;
@@ -23,23 +26,23 @@ use pgherd_postgres::require_backup_support;
 use pgherd_types::{Result, ResultExt, bail, err};
 use serde_json::{Value, json};
 use std::io::ErrorKind;
-use std::net::{TcpListener, UdpSocket};
+use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 
 const DEFAULT_SCOPE: &str = "main";
-const DEFAULT_PORT: u16 = 5432;
 
 #[derive(Args)]
 #[command(group = ArgGroup::new("cluster").conflicts_with_all(["dsn", "sample"]))]
 pub struct ClusterArguments {
     /// Configure this machine for a new cluster with these database servers, and print the join
     /// token for the other machines. The first server becomes the primary.
-    #[arg(long, group = "cluster", value_name = "NAME=HOST,...", value_delimiter = ',', value_parser = Machine::parse)]
-    members: Vec<Machine>,
+    #[arg(long, group = "cluster", value_name = "NAME=HOST,...", value_delimiter = ',', value_parser = machine_entry)]
+    members: Vec<String>,
     /// A machine without PostgreSQL that completes the quorum of two database servers.
-    #[arg(long, requires = "cluster", conflicts_with = "join", value_name = "NAME=HOST", value_parser = Machine::parse)]
-    witness: Option<Machine>,
-    /// Name of the new cluster [default: main].
+    #[arg(long, requires = "cluster", conflicts_with = "join", value_name = "NAME=HOST", value_parser = machine_entry)]
+    witness: Option<String>,
+    /// Name of the new cluster [default: the name of a FILE in /etc/pgherd other than pgherd.yml, or
+    /// main].
     #[arg(
         long,
         requires = "cluster",
@@ -72,9 +75,8 @@ pub struct ClusterArguments {
     /// commits wait for a standby in another site.
     #[arg(long, requires = "cluster", value_name = "NAME", value_parser = site_name)]
     site: Option<String>,
-    /// Port of PostgreSQL [default: 5432, or the port in the join token].
-    #[arg(long, requires = "cluster", value_parser = clap::value_parser!(u16).range(1..))]
-    port: Option<u16>,
+    #[command(flatten)]
+    ports: Ports,
     /// Directory of the PostgreSQL binaries [default: the newest installed version, or the version
     /// in the join token].
     #[arg(long, requires = "cluster", value_name = "DIRECTORY")]
@@ -91,26 +93,37 @@ fn site_name(text: &str) -> Result<String> {
     pgherd_types::site::validate(text).map(|()| text.to_owned())
 }
 
+/// The entry is parsed again once the default port is known.
+fn machine_entry(text: &str) -> Result<String> {
+    Machine::parse(text).map(|_| text.to_owned())
+}
+
 impl ClusterArguments {
     pub fn is_requested(&self) -> bool {
         self.join || !self.members.is_empty()
     }
 
     /// Applies the options for this machine, and returns it.
-    fn adapt_plan(&self, plan: &mut Plan) -> Result<Machine> {
-        plan.port = self.port.unwrap_or(plan.port);
-        plan.resources = self.resources.or(&plan.resources);
+    fn adapt_plan(&self, plan: &mut Plan, host: &Host) -> Result<Machine> {
+        let machine = this_machine(plan, self.name.as_deref(), &host_name())?.clone();
+        plan.port = self.ports.port.unwrap_or(plan.port);
+        let taken = [plan.port, machine.rest_port];
+        let store_port = self.ports.of_store(plan.store_port, host, &taken);
+        plan.store_port = Some(store_port).filter(|it| *it != Listener::Store.default_port());
+        plan.resources = self.resources.or(&plan.resources, host);
         Ok(Machine {
             site: self.site.clone(),
-            ..this_machine(plan, self.name.as_deref(), &host_name())?.clone()
+            ..machine
         })
     }
 
-    fn adapt_invitation(&self, invitation: &mut Invitation, user: &ServiceUser) {
+    fn adapt_invitation(&self, invitation: &mut Invitation, host: &Host) {
         invitation.machine.site.clone_from(&self.site);
-        invitation.port = self.port.unwrap_or(invitation.port);
-        invitation.resources = self.resources.or(&invitation.resources);
-        invitation.resources.data_dir = Some(invitation.resources.data_dir(&user.home));
+        invitation.port = self.ports.port.unwrap_or(invitation.port);
+        let taken = [invitation.port, invitation.machine.rest_port];
+        invitation.set_store_port(self.ports.of_store(invitation.store_port(), host, &taken));
+        invitation.resources = self.resources.or(&invitation.resources, host);
+        invitation.resources.data_dir = Some(invitation.resources.data_dir(host));
     }
 }
 
@@ -136,7 +149,16 @@ impl Generated {
         })
     }
 
-    fn install(&self, file: &Path, user: &ServiceUser, name: &str, scope: &str) -> Result<()> {
+    fn install(
+        &self,
+        host: &Host,
+        user: &ServiceUser,
+        (name, scope): (&str, &str),
+        is_adopted: bool,
+    ) -> Result<()> {
+        let (file, tree) = (&host.file, yaml_text::read("the template", &self.text)?);
+        host.require_own_paths(&tree)?;
+        ports::require_free(&tree, host, is_adopted)?;
         wire::check_mounts(&self.directories)?;
         user.create_home()?;
         self.directories
@@ -156,16 +178,18 @@ impl Generated {
         }
         if let Some(tuning) = &self.tuning {
             tuning.print();
+            host.warn_if_overcommitted(tuning.memory_mb);
         }
-        let (role, unit, command) = match self.is_witness {
-            true => ("witness", "pgherd-witness", "witness"),
-            false => ("member", "pgherd", "run"),
+        eprintln!("The ports are {}.\n", ports::describe(&tree));
+        let (role, command) = match self.is_witness {
+            true => ("witness", "witness"),
+            false => ("member", "run"),
         };
         let path = file.display();
         eprintln!("Wrote {path} for {role} {name} of cluster {scope}. Start it with:\n");
-        match file == Path::new(OF_AGENT) {
-            true => eprintln!("    sudo systemctl enable --now {unit}\n"),
-            false => eprintln!("    pgherd {command} {path}\n"),
+        match own_service(file, self.is_witness) {
+            Some(unit) => eprintln!("    sudo systemctl enable --now {unit}\n"),
+            None => eprintln!("    pgherd {command} {path}\n"),
         }
         Ok(())
     }
@@ -173,22 +197,37 @@ impl Generated {
 
 /// The file is written only after all checks have passed.
 pub fn init(file: Option<&Path>, arguments: &ClusterArguments) -> Result<()> {
-    let file = file.unwrap_or_else(|| Path::new(OF_AGENT));
-    let existing = GeneratedFile::open(file).ok().flatten();
-    if existing.is_none() {
-        check_target(file)?;
-    }
+    check_access(file.unwrap_or(Path::new(OF_AGENT)))?;
     let user = ServiceUser::find()?;
-    let token = match arguments.join {
-        true => Token::read()?,
-        false => Token::NewCluster(new_plan(arguments)?.into()),
+    let token = arguments.join.then(Token::read).transpose()?;
+    let given = (token.as_ref().map(Token::scope)).or(arguments.scope.as_deref());
+    let file = match file {
+        Some(file) => file.to_owned(),
+        None => host::default_file(given.unwrap_or(DEFAULT_SCOPE), !arguments.update_secrets)?,
+    };
+    let existing = GeneratedFile::open(&file).ok().flatten();
+    let tree = existing.as_ref().map(|it| it.tree.clone());
+    if existing.is_none() && file.symlink_metadata().is_ok() && !is_sample(&file) {
+        bail!(
+            "{} already exists",
+            file.display(),
+            hint = "if no cluster uses its passwords, remove it first"
+        );
+    }
+    let has_default_scope = tree.as_ref().is_some_and(|it| it["scope"] == DEFAULT_SCOPE);
+    let of_file = instance_of(&file).filter(|_| !has_default_scope);
+    let scope = given.or(of_file).unwrap_or(DEFAULT_SCOPE).to_owned();
+    let host = Host::new(&file, &scope, &user.home, tree);
+    let token = match token {
+        Some(token) => token,
+        None => Token::NewCluster(new_plan(&scope, &host, arguments)?.into()),
     };
     match (existing, token) {
-        (Some(existing), token) => repeat(existing, token, &user, arguments)
+        (Some(existing), token) => repeat(existing, token, &host, arguments)
             .with_context(|| format!("{} already exists", file.display())),
-        (None, Token::NewCluster(plan)) => new_cluster(*plan, file, &user, arguments),
+        (None, Token::NewCluster(plan)) => new_cluster(*plan, &host, &user, arguments),
         (None, Token::RunningCluster(invitation)) => {
-            running_cluster(*invitation, file, &user, arguments)
+            running_cluster(*invitation, &host, &user, arguments)
         }
     }
 }
@@ -197,7 +236,7 @@ pub fn init(file: Option<&Path>, arguments: &ClusterArguments) -> Result<()> {
 fn repeat(
     existing: GeneratedFile,
     token: Token,
-    user: &ServiceUser,
+    host: &Host,
     arguments: &ClusterArguments,
 ) -> Result<()> {
     let own_bin_dir = existing.tree["postgresql"]["bin_dir"]
@@ -207,10 +246,10 @@ fn repeat(
         .bin_dir
         .clone()
         .unwrap_or_else(|| own_bin_dir.into());
-    let (home, witness_dir) = (&user.home, arguments.resources.witness_dir(&user.home));
+    let witness_dir = arguments.resources.witness_dir(host);
     let (text, planned) = match token {
         Token::NewCluster(mut plan) => {
-            let machine = arguments.adapt_plan(&mut plan)?;
+            let machine = arguments.adapt_plan(&mut plan, host)?;
             if !arguments.join {
                 repetition::restore(&mut plan, &existing.tree, arguments.adopt);
             }
@@ -219,18 +258,18 @@ fn repeat(
                 false => template::database(
                     &plan,
                     &machine,
-                    home,
+                    host,
                     &bin_dir,
-                    &plan.resources.tuning(home),
+                    &plan.resources.tuning(host),
                 )?,
             };
             (text, Some((*plan, machine)))
         }
         Token::RunningCluster(mut invitation) => {
-            arguments.adapt_invitation(&mut invitation, user);
+            arguments.adapt_invitation(&mut invitation, host);
             match invitation.major {
                 Some(_) => (
-                    invitation.database(&bin_dir, &invitation.resources.tuning(home)),
+                    invitation.database(host, &bin_dir, &invitation.resources.tuning(host)),
                     None,
                 ),
                 None => (invitation.witness(&witness_dir), None),
@@ -270,19 +309,17 @@ fn repeat(
         plan.major = installed_postgres::find(Some(&bin_dir), None)
             .ok()
             .map(|it| it.major);
-        print_token(plan, &machine, arguments);
+        print_token(plan, &machine, host, arguments);
     }
     Ok(())
 }
 
-fn new_plan(arguments: &ClusterArguments) -> Result<Plan> {
-    let scope = arguments.scope.as_deref().unwrap_or(DEFAULT_SCOPE);
-    let mut plan = Plan::new(
-        scope,
-        &arguments.members,
-        arguments.witness.as_ref(),
-        DEFAULT_PORT,
-    )?;
+fn new_plan(scope: &str, host: &Host, arguments: &ClusterArguments) -> Result<Plan> {
+    let machine = |entry: &String| arguments.ports.machine(entry, host);
+    let databases: Result<Vec<_>> = arguments.members.iter().map(machine).collect();
+    let witness = arguments.witness.as_ref().map(machine).transpose()?;
+    let port = Ports::default_of_postgres(host, arguments.adopt);
+    let mut plan = Plan::new(scope, &databases?, witness.as_ref(), port)?;
     if arguments.asynchronous {
         plan.replication = Replication::Asynchronous;
     }
@@ -295,11 +332,11 @@ fn new_plan(arguments: &ClusterArguments) -> Result<Plan> {
 
 fn new_cluster(
     mut plan: Plan,
-    file: &Path,
+    host: &Host,
     user: &ServiceUser,
     arguments: &ClusterArguments,
 ) -> Result<()> {
-    let machine = arguments.adapt_plan(&mut plan)?;
+    let machine = arguments.adapt_plan(&mut plan, host)?;
     if arguments.adopt && !plan.is_first(&machine) {
         bail!(
             "the adopted server must be the first of --members",
@@ -318,16 +355,22 @@ fn new_cluster(
         .or(arguments.bin_dir.as_deref());
     let generated = if plan.is_witness(&machine) {
         // A witness does not have the volumes of the database servers.
-        let store_dir = arguments.resources.witness_dir(&user.home);
+        let store_dir = arguments.resources.witness_dir(host);
         Generated::witness(template::witness(&plan, &machine, &store_dir), store_dir)?
     } else {
-        let tuning = plan.resources.tuning(&user.home);
+        let tuning = plan.resources.tuning(host);
         Generated {
-            text: database_text(&mut plan, &machine, user, (&tuning, bin_dir), arguments)?,
+            text: database_text(
+                &mut plan,
+                &machine,
+                (host, user),
+                (&tuning, bin_dir),
+                arguments,
+            )?,
             is_witness: false,
             directories: match adoption {
                 Some(_) => Vec::from_iter(plan.resources.store_dir.clone()),
-                None => plan.resources.directories(&user.home, None)?,
+                None => plan.resources.directories(host, None)?,
             },
             data_dir: plan
                 .resources
@@ -337,19 +380,19 @@ fn new_cluster(
             tuning: plan.is_tuned().then_some(tuning),
         }
     };
-    generated.install(file, user, &machine.name, &plan.scope)?;
+    generated.install(host, user, (&machine.name, &plan.scope), arguments.adopt)?;
     if let Some(adoption) = adoption {
         // Without the file, the command can be repeated.
         adoption
             .prepare(&plan, user)
-            .inspect_err(|_| drop(std::fs::remove_file(file)))?;
+            .inspect_err(|_| drop(std::fs::remove_file(&host.file)))?;
     }
-    print_summary(&plan, &machine);
-    print_token(plan, &machine, arguments);
+    print_summary(&plan, &machine, host);
+    print_token(plan, &machine, host, arguments);
     Ok(())
 }
 
-fn print_token(mut plan: Plan, machine: &Machine, arguments: &ClusterArguments) {
+fn print_token(mut plan: Plan, machine: &Machine, host: &Host, arguments: &ClusterArguments) {
     if arguments.adopt {
         // The token must never create an empty database in place of the adopted one.
         plan.inherited_by_first = json!({"bootstrap": null});
@@ -357,64 +400,63 @@ fn print_token(mut plan: Plan, machine: &Machine, arguments: &ClusterArguments) 
     let others = plan.machines().filter(|other| other.name != machine.name);
     let others: Vec<_> = others.map(|other| other.name.clone()).collect();
     if !arguments.join && !others.is_empty() {
-        Token::NewCluster(plan.into()).print(&others.join(" and "), machine.site.is_some());
+        Token::NewCluster(plan.into()).print(
+            &others.join(" and "),
+            &host.file,
+            machine.site.is_some(),
+        );
     }
 }
 
 fn running_cluster(
     mut invitation: Invitation,
-    file: &Path,
+    host: &Host,
     user: &ServiceUser,
     arguments: &ClusterArguments,
 ) -> Result<()> {
-    arguments.adapt_invitation(&mut invitation, user);
-    let Machine { name, host, .. } = &invitation.machine;
+    arguments.adapt_invitation(&mut invitation, host);
+    let (name, address) = (&invitation.machine.name, &invitation.machine.host);
     if !arguments
         .name
         .as_ref()
-        .map_or_else(|| is_local(host), |it| it == name)
+        .map_or_else(|| is_local(address), |it| it == name)
     {
         bail!(
-            "the join token is for {name} at {host}, which is not this machine",
+            "the join token is for {name} at {address}, which is not this machine",
             hint = "print another with pgherd join-token, or behind NAT use --name {name}"
         );
     }
     let generated = if invitation.major.is_none() {
-        let store_dir = arguments.resources.witness_dir(&user.home);
+        let store_dir = arguments.resources.witness_dir(host);
         Generated::witness(invitation.witness(&store_dir), store_dir)?
     } else {
         let installed = installed_postgres::find(arguments.bin_dir.as_deref(), invitation.major)?;
-        let tuning = invitation.resources.tuning(&user.home);
-        let text = invitation.database(&installed.bin_dir, &tuning);
+        let tuning = invitation.resources.tuning(host);
+        let text = invitation.database(host, &installed.bin_dir, &tuning);
         let settings = source(&text).load().map_err(invalid)?.settings;
         backups::check(&settings, user, true)?;
-        check_port(invitation.port)?;
         Generated {
             text,
             is_witness: false,
             directories: invitation
                 .resources
-                .directories(&user.home, settings.postgresql.state_dir)?,
+                .directories(host, settings.postgresql.state_dir)?,
             data_dir: invitation.resources.data_dir.clone(),
             tuning: invitation.is_tuned().then_some(tuning),
         }
     };
-    generated.install(file, user, name, &invitation.scope)
+    generated.install(host, user, (name, &invitation.scope), false)
 }
 
 fn is_local(host: &str) -> bool {
     UdpSocket::bind((host, 0)).is_ok()
 }
 
-fn check_target(file: &Path) -> Result<()> {
-    let path = file.display();
+fn check_access(file: &Path) -> Result<()> {
     match file.symlink_metadata() {
-        Ok(_) if !is_sample(file) => bail!(
-            "{path} already exists",
-            hint = "if no cluster uses its passwords, remove it first"
-        ),
         Err(e) if e.kind() == ErrorKind::PermissionDenied => bail!(
-            "could not access {path}",
+            "could not access {}",
+            file.display(),
             source = e,
             hint = "run the command with sudo"
         ),
@@ -451,7 +493,7 @@ fn this_machine<'a>(plan: &'a Plan, name: Option<&str>, host: &str) -> Result<&'
 fn database_text(
     plan: &mut Plan,
     machine: &Machine,
-    user: &ServiceUser,
+    (host, user): (&Host, &ServiceUser),
     (tuning, bin_dir): (&Tuning, Option<&Path>),
     arguments: &ClusterArguments,
 ) -> Result<String> {
@@ -459,7 +501,7 @@ fn database_text(
         let installed = installed_postgres::find(bin_dir, major)?;
         Ok((
             installed.major,
-            template::database(plan, machine, &user.home, &installed.bin_dir, tuning)?,
+            template::database(plan, machine, host, &installed.bin_dir, tuning)?,
         ))
     };
     let (major, text) = generate(plan, plan.major)?;
@@ -483,6 +525,7 @@ fn database_text(
         return Ok(text);
     }
     let data_dir = settings.postgresql.data_dir;
+    host.require_own_paths(&yaml_text::read("the template", &text)?)?;
     if !arguments.join && data_dir.join("PG_VERSION").exists() {
         bail!(
             "{} already contains a database, which would reject the new passwords",
@@ -490,19 +533,7 @@ fn database_text(
             hint = "add --adopt, restore its configuration file, or move the directory away"
         );
     }
-    check_port(plan.port).map(|()| text)
-}
-
-fn check_port(port: u16) -> Result<()> {
-    match TcpListener::bind(("0.0.0.0", port)) {
-        Ok(_) => Ok(()),
-        Err(e) if e.kind() == ErrorKind::AddrInUse => bail!(
-            "port {port} is in use, probably by the distribution's own PostgreSQL instance",
-            hint = "if that instance is not needed, run sudo systemctl disable --now postgresql; \
-                    otherwise choose another port with --port"
-        ),
-        Err(e) => bail!("could not listen on port {port}", source = e),
-    }
+    Ok(text)
 }
 
 /// The generated text as the agent would read it.
@@ -524,14 +555,18 @@ fn invalid(error: impl std::fmt::Display) -> String {
     )
 }
 
-fn print_summary(plan: &Plan, machine: &Machine) {
+fn print_summary(plan: &Plan, machine: &Machine, host: &Host) {
+    let option = instance_of(&host.file).map(|it| format!(" -c {it}"));
+    let option = option.unwrap_or_default();
     if let Some(consequences) = plan.replication.consequences(plan.tolerated_stall_s) {
         eprintln!("{consequences}\n");
     }
     if plan.ca_key.is_some() && !plan.is_witness(machine) {
-        eprintln!("`pgherd tls ca` prints the CA certificate for clients.");
+        eprintln!("`pgherd tls ca{option}` prints the CA certificate for clients.");
         if plan.access.database.is_some() {
-            eprintln!("`pgherd dsn --application` prints the application's connection string.");
+            eprintln!(
+                "`pgherd dsn --application{option}` prints the application's connection string."
+            );
         }
     }
     if plan.databases.len() > 1 {

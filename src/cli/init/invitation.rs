@@ -1,7 +1,9 @@
 //! The configuration of a machine that joins a running cluster. It derives from the current file of
 //! a member, and so includes what was changed since `init`, such as a password or the CA.
 
+use super::host::Host;
 use super::machine::Machine;
+use super::ports::Listener;
 use super::resources::{Resources, has_debian_layout};
 use super::tuning::Tuning;
 use crate::cli::config_change::apply;
@@ -82,11 +84,23 @@ impl Invitation {
         self
     }
 
+    /// `None` if the cluster has an external DCS.
+    pub fn store_port(&self) -> Option<u16> {
+        Listener::Store.port_in(&self.configuration.clone().into())
+    }
+
+    pub fn set_store_port(&mut self, port: u16) {
+        if self.store_port().is_some() {
+            let port = Some(port).filter(|it| *it != Listener::Store.default_port());
+            apply(&mut self.configuration, &json!({"store": {"port": port}}));
+        }
+    }
+
     pub fn witness(&self, store_dir: &Path) -> String {
         self.render(&json!({"store": {"data_dir": store_dir}}))
     }
 
-    pub fn database(&self, bin_dir: &Path, tuning: &Tuning) -> String {
+    pub fn database(&self, host: &Host, bin_dir: &Path, tuning: &Tuning) -> String {
         let parameters: Value = tuning.parameters().into_iter().collect();
         let mut changes = json!({
             "postgresql": {
@@ -99,6 +113,9 @@ impl Invitation {
         });
         if self.is_tuned() {
             changes["postgresql"]["default_parameters"] = parameters;
+        }
+        if host.is_named() {
+            changes["postgresql"]["pgpass"] = json!(host.pgpass());
         }
         if let Some(directory) = &self.resources.store_dir {
             changes["store"] = json!({"data_dir": directory});

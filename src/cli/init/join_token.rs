@@ -76,7 +76,7 @@ pub fn print(file: &Path, arguments: &JoinTokenArguments) -> Result<()> {
                 )
             }
         };
-        token.print(&machines, source.settings.site.is_some());
+        token.print(&machines, file, source.settings.site.is_some());
         Ok(())
     };
     actix_rt::System::new()

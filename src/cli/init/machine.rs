@@ -1,11 +1,10 @@
 //! The name and address of one machine of a cluster.
 
+use super::ports::Listener;
 use pgherd_node_config::address::{host_port, is_wildcard};
 use pgherd_types::{HostPort, Result, err};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, ToSocketAddrs};
-
-const REST_PORT: u16 = 8008;
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
@@ -20,8 +19,13 @@ pub struct Machine {
 impl Machine {
     /// Parses `NAME` or `NAME=HOST[:PORT]`, like an entry of `store.members`.
     pub fn parse(entry: &str) -> Result<Self> {
+        Self::parse_with_port(entry, Listener::RestApi.default_port())
+    }
+
+    /// `rest_port` applies if the entry has no port.
+    pub fn parse_with_port(entry: &str, rest_port: u16) -> Result<Self> {
         let (name, address) = entry.split_once('=').unwrap_or((entry, entry));
-        let HostPort { host, port } = host_port(address, Some(REST_PORT))?;
+        let HostPort { host, port } = host_port(address, Some(rest_port))?;
         if host.contains(':') {
             return Err("the managed store needs a host name in place of an IPv6 address".into());
         }

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// Less would not hold the agent, etcd and PostgreSQL.
-const MB_MIN: u64 = 128;
+pub const MB_MIN: u64 = 128;
 const MB_MAX: u64 = 16 << 20;
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -32,22 +32,23 @@ pub fn size_mb(text: &str) -> Option<u64> {
     size.map(|(number, unit_mb)| (number * unit_mb) as u64)
 }
 
-/// The physical memory, or a lower limit of this process's cgroup or of the service.
-pub fn available_mb() -> u64 {
+/// The physical memory, or a lower limit of this process's cgroup.
+pub fn machine_mb() -> u64 {
     let system = rustix::system::sysinfo();
     let physical = u128::from(system.totalram) * u128::from(system.mem_unit);
-    let limits = memory_limit().into_iter().chain(service_limit());
-    limits.fold(u64::try_from(physical).unwrap_or(u64::MAX), u64::min) >> 20
+    let physical = u64::try_from(physical).unwrap_or(u64::MAX);
+    physical.min(memory_limit().unwrap_or(u64::MAX)) >> 20
+}
+
+/// The kernel reserves some of the nominal amount, so a small excess is accepted.
+pub const fn exceeds(wanted_mb: u64, available_mb: u64) -> bool {
+    wanted_mb > available_mb + available_mb / 4
 }
 
 /// The service has no cgroup before its first start.
-fn service_limit() -> Option<u64> {
-    let arguments = [
-        "show",
-        "--value",
-        "--property=MemoryMax,MemoryHigh",
-        "pgherd.service",
-    ];
+pub fn service_limit_mb(service: &str) -> Option<u64> {
+    let unit = format!("{service}.service");
+    let arguments = ["show", "--value", "--property=MemoryMax,MemoryHigh", &unit];
     let mut command = Command::new("systemctl");
     command
         .args(arguments)
@@ -57,7 +58,7 @@ fn service_limit() -> Option<u64> {
     if !PidFd::open(child.id().cast_signed()).is_ok_and(|it| it.wait(SYSTEMCTL_TIMEOUT)) {
         let _ = child.kill();
         let message = err!(
-            "warning: systemctl did not respond, so a memory limit of pgherd.service is ignored",
+            "warning: systemctl did not respond, so a memory limit of {unit} is ignored",
             hint = "if there is one, use --memory"
         );
         eprintln!("{message}");
@@ -65,7 +66,8 @@ fn service_limit() -> Option<u64> {
     }
     let output = child.wait_with_output().ok()?;
     let limits = String::from_utf8(output.stdout).ok()?;
-    limits.lines().filter_map(|line| line.parse().ok()).min()
+    let bytes = limits.lines().filter_map(|line| line.parse::<u64>().ok());
+    Some(bytes.min()? >> 20)
 }
 
 #[cfg(test)]

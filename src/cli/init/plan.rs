@@ -21,6 +21,9 @@ pub struct Plan {
     pub databases: Vec<Machine>,
     pub witness: Option<Machine>,
     pub port: u16,
+    /// `store.port`, unless it is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store_port: Option<u16>,
     /// PostgreSQL's major version; `None` if the plan was created on the witness.
     pub major: Option<u32>,
     #[serde(default)]
@@ -77,6 +80,7 @@ impl Plan {
             databases: databases.to_vec(),
             witness: witness.cloned(),
             port,
+            store_port: None,
             major: None,
             replication: match databases.len() {
                 1 => Replication::Unspecified,

@@ -1,6 +1,7 @@
 //! `init` on a machine that already has a generated file.
 
 use super::plan::Plan;
+use crate::host_agents::{self, own_service};
 use pgherd_node_config::generated::GeneratedFile;
 use pgherd_node_config::rotation::{CA_CERTIFICATE, SECTION, SharedSecret, get, set};
 use pgherd_types::{Result, bail};
@@ -109,9 +110,9 @@ pub fn update_secrets(
         "restart"
     };
     let service = if generated["postgresql"].is_null() {
-        "pgherd-witness".to_owned()
+        own_service(file.path(), true).unwrap_or_else(|| "pgherd-witness".to_owned())
     } else {
-        crate::host_agents::service_for(&crate::host_agents::list(), file.path())
+        host_agents::service_for(&host_agents::list(), file.path())
     };
     eprintln!("Updated the secrets. Apply them with:\n\n    sudo systemctl {verb} {service}\n");
     Ok(())

@@ -1,5 +1,6 @@
 //! The directories and the memory of a machine. A join token provides the defaults.
 
+use super::host::Host;
 use super::memory;
 use super::tuning::Tuning;
 use clap::Args;
@@ -15,8 +16,8 @@ use std::path::{Path, PathBuf};
 #[derive(Args, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[group(requires = "cluster")]
 pub struct Resources {
-    /// PostgreSQL's data directory [default: the one in the join token, or pgherd in the home
-    /// directory of postgres].
+    /// PostgreSQL's data directory [default: the one in the join token, or pgherd or
+    /// pgherd-CLUSTER in the home directory of postgres].
     #[arg(long, value_name = "DIRECTORY", value_parser = absolute)]
     pub data_dir: Option<PathBuf>,
     /// Directory for the data of the managed store, preferably on another disk [default: the one in
@@ -24,7 +25,8 @@ pub struct Resources {
     #[arg(long, value_name = "DIRECTORY", value_parser = absolute)]
     pub store_dir: Option<PathBuf>,
     /// Size PostgreSQL's settings for this much memory, such as 8GB [default: the memory of this
-    /// machine or its cgroup, or a lower amount in the join token].
+    /// machine or its cgroup, divided by the number of its clusters, or a lower amount in the join
+    /// token].
     #[arg(long = "memory", value_name = "SIZE", value_parser = memory::parse_mb)]
     pub memory_mb: Option<u64>,
 }
@@ -46,43 +48,41 @@ impl Resources {
     }
 
     /// Completes these options with those of another machine, which may be larger.
-    pub fn or(&self, shared: &Self) -> Self {
+    pub fn or(&self, shared: &Self, host: &Host) -> Self {
+        // Here, the usual directory may belong to another cluster.
+        let is_usual = |it: &PathBuf| host.is_named() && *it == host.home.join("pgherd");
+        let data_dir = shared.data_dir.clone().filter(|it| !is_usual(it));
+        let limit_mb = || host.memory_share_mb().min(host.available_mb());
         Self {
-            data_dir: self.data_dir.clone().or(shared.data_dir.clone()),
+            data_dir: self.data_dir.clone().or(data_dir),
             store_dir: self.store_dir.clone().or(shared.store_dir.clone()),
-            memory_mb: self
-                .memory_mb
-                .or_else(|| Some(shared.memory_mb?.min(memory::available_mb()))),
+            memory_mb: (self.memory_mb).or_else(|| Some(shared.memory_mb?.min(limit_mb()))),
         }
     }
 
-    /// `home` is the home directory of the service user.
-    pub fn data_dir(&self, home: &Path) -> PathBuf {
-        self.data_dir.clone().unwrap_or_else(|| home.join("pgherd"))
+    pub fn data_dir(&self, host: &Host) -> PathBuf {
+        self.data_dir.clone().unwrap_or_else(|| host.data_dir())
     }
 
-    pub fn witness_dir(&self, home: &Path) -> PathBuf {
-        self.store_dir
-            .clone()
-            .unwrap_or_else(|| home.join("pgherd-witness"))
+    pub fn witness_dir(&self, host: &Host) -> PathBuf {
+        self.store_dir.clone().unwrap_or_else(|| host.witness_dir())
     }
 
-    pub fn tuning(&self, home: &Path) -> Tuning {
-        let available_mb = memory::available_mb();
-        let memory_mb = self.memory_mb.unwrap_or(available_mb);
-        // The kernel reserves some of the nominal amount.
-        if memory_mb > available_mb + available_mb / 4 {
+    pub fn tuning(&self, host: &Host) -> Tuning {
+        let available_mb = host.available_mb();
+        let memory_mb = (self.memory_mb).unwrap_or(host.memory_share_mb().min(available_mb));
+        if memory::exceeds(memory_mb, available_mb) {
             eprintln!(
                 "warning: --memory exceeds the {available_mb} MB of this machine, so PostgreSQL may run out of memory"
             );
         }
-        Tuning::new(memory_mb, &self.data_dir(home))
+        Tuning::new(memory_mb, &self.data_dir(host))
     }
 
     /// The directories of a database server that `init` must create. `state_dir` is the value of
     /// `postgresql.state_dir`.
-    pub fn directories(&self, home: &Path, state_dir: Option<PathBuf>) -> Result<Vec<PathBuf>> {
-        let data_dir = self.data_dir(home);
+    pub fn directories(&self, host: &Host, state_dir: Option<PathBuf>) -> Result<Vec<PathBuf>> {
+        let data_dir = self.data_dir(host);
         if self
             .store_dir
             .as_ref()

@@ -106,9 +106,13 @@ impl<'a> SourceCluster<'a> {
 
     /// Parses `NAME[=HOST]`. A known machine must keep both its name and its address.
     pub fn identify(&self, text: &str) -> Result<Machine> {
-        let new = Machine::parse(text).with_context(|| format!("invalid machine {text}"))?;
+        let new = Machine::parse_with_port(text, self.settings.restapi.connect_address.port)
+            .with_context(|| format!("invalid machine {text}"))?;
         let machines = self.machines();
-        if let Some(known) = machines.iter().find(|it| **it == new || it.name == text) {
+        let is_meant = |it: &&Machine| {
+            it.name == text || Machine::parse_with_port(text, it.rest_port).is_ok_and(|m| m == **it)
+        };
+        if let Some(known) = machines.iter().find(is_meant) {
             return Ok(known.clone());
         }
         // A name alone is a typo, unless this cluster's names are host names.

@@ -1,5 +1,6 @@
 //! The configuration file of one machine of a new cluster.
 
+use super::host::Host;
 use super::machine::Machine;
 use super::plan::Plan;
 use super::tuning::Tuning;
@@ -41,11 +42,10 @@ pub fn witness(plan: &Plan, machine: &Machine, store_dir: &Path) -> String {
     )
 }
 
-/// `home` is the home directory of the service user.
 pub fn database(
     plan: &Plan,
     machine: &Machine,
-    home: &Path,
+    host: &Host,
     bin_dir: &Path,
     tuning: &Tuning,
 ) -> Result<String> {
@@ -99,9 +99,9 @@ postgresql:
             .concat(),
         port = plan.port,
         address = text(&format!("{}:{}", machine.host, plan.port)),
-        data_dir = path(&plan.resources.data_dir(home)),
+        data_dir = path(&plan.resources.data_dir(host)),
         bin_dir = path(bin_dir),
-        pgpass = path(&home.join("pgherd.pgpass")),
+        pgpass = path(&host.pgpass()),
         superuser_password = text(&plan.superuser_password),
         replication_password = text(&plan.replication_password),
     );
@@ -214,7 +214,7 @@ restapi:
 store:                           # the etcd cluster that pgherd runs
   members:                       # NAME=HOST:PORT of each REST API
 {members}  secret: {secret}
-{store_dir}"#,
+{store_port}{store_dir}"#,
         scope = text(&plan.scope),
         name = text(&machine.name),
         site = machine
@@ -228,6 +228,10 @@ store:                           # the etcd cluster that pgherd runs
         managed_tls = if plan.managed_tls { MANAGED_TLS } else { "" },
         ca_certificate = ca_certificate
             .map(|it| format!("  ca_certificate: {}\n", text(it)))
+            .unwrap_or_default(),
+        store_port = plan
+            .store_port
+            .map(|it| format!("  port: {it}\n"))
             .unwrap_or_default(),
         store_dir = store_dir
             .map(|it| format!("  data_dir: {}\n", path(it)))
@@ -267,7 +271,8 @@ mod tests {
     use super::*;
 
     fn database(plan: &Plan, machine: &Machine, home: &Path, bin_dir: &Path) -> String {
-        super::database(plan, machine, home, bin_dir, &Tuning::new(1024, home)).unwrap()
+        let host = Host::new(Path::new("/nonexistent/pgherd.yml"), "demo", home, None);
+        super::database(plan, machine, &host, bin_dir, &Tuning::new(1024, home)).unwrap()
     }
 
     #[test]

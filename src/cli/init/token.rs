@@ -3,16 +3,18 @@
 use super::invitation::Invitation;
 use super::plan::Plan;
 use super::protect_redirected_output;
+use crate::host_agents::instance_of;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use pgherd_types::{Result, ResultExt, err};
 use serde::{Deserialize, Serialize};
 use std::io::{BufRead, IsTerminal, Read};
+use std::path::Path;
 
 /// A binary must reject a token with fields that it would ignore. Version 2 has added `ca_key`,
-/// version 3 the backups, version 4 `managed_tls`, `access`, `resources` and invitations, and
-/// version 5 `shares_pg_hba` and the inherited keys.
-const VERSION: u32 = 5;
+/// version 3 the backups, version 4 `managed_tls`, `access`, `resources` and invitations,
+/// version 5 `shares_pg_hba` and the inherited keys, and version 6 `store_port`.
+const VERSION: u32 = 6;
 const BYTES_MAX: u64 = 1 << 20;
 /// A terminal truncates a longer line of input.
 const TERMINAL_BYTES_MAX: usize = 4095;
@@ -26,8 +28,13 @@ pub enum Token {
 
 impl Token {
     pub fn encode(&self) -> String {
+        // Without the latest field, the previous release can read the token too.
+        let version = match self {
+            Self::NewCluster(plan) if plan.store_port.is_some() => VERSION,
+            _ => VERSION - 1,
+        };
         format!(
-            "pgherd{VERSION}-{}",
+            "pgherd{version}-{}",
             BASE64.encode(serde_json::json!(self).to_string())
         )
     }
@@ -45,8 +52,7 @@ impl Token {
             .ok_or_else(|| {
                 err!(
                     "the join token is missing, incomplete or from a newer release",
-                    hint = "provide the whole line that begins with pgherd{VERSION}- on standard \
-                            input"
+                    hint = "provide the whole line that begins with pgherd on standard input"
                 )
             })
     }
@@ -65,17 +71,27 @@ impl Token {
         Self::decode(&text)
     }
 
-    /// Only the token goes to standard output, so that a script can capture it.
-    pub fn print(&self, machines: &str, has_sites: bool) {
+    pub fn scope(&self) -> &str {
+        match self {
+            Self::NewCluster(plan) => &plan.scope,
+            Self::RunningCluster(invitation) => &invitation.scope,
+        }
+    }
+
+    /// Only the token goes to standard output, so that a script can capture it. `file` is this
+    /// machine's.
+    pub fn print(&self, machines: &str, file: &Path, has_sites: bool) {
         let line = self.encode();
         let options = if has_sites { " --site NAME" } else { "" };
+        let file = instance_of(file).map(|_| format!(" {}", file.display()));
+        let file = file.unwrap_or_default();
         let method = match line.len() <= TERMINAL_BYTES_MAX {
             true => "and paste this join token",
             false => "with this join token redirected from a file",
         };
         protect_redirected_output();
         eprintln!(
-            "On {machines}, run `sudo pgherd init --join{options}` {method}.\n\
+            "On {machines}, run `sudo pgherd init{file} --join{options}` {method}.\n\
              Keep it secret: it contains the cluster's passwords and keys.\n"
         );
         println!("{line}");

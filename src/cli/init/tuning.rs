@@ -43,7 +43,11 @@ impl Tuning {
         let (_, value) = parameters
             .iter()
             .find(|(name, _)| name == "shared_buffers")?;
-        super::memory::size_mb(value)?.checked_mul(4)
+        Self::memory_mb_for(value)
+    }
+
+    pub fn memory_mb_for(shared_buffers: &str) -> Option<u64> {
+        super::memory::size_mb(shared_buffers)?.checked_mul(4)
     }
 
     pub fn print(&self) {
