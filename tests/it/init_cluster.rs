@@ -2,7 +2,7 @@
 //! clusters that they configure.
 
 use crate::support::tested_binary;
-use pgherd_testkit::ports::lasting_port;
+use pgherd_testkit::ports::{lasting_pair, lasting_port};
 use pgherd_testkit::postgres::TestDir;
 use serde_json::Value;
 use std::fs;
@@ -319,4 +319,126 @@ fn a_hung_systemctl_does_not_block_init() {
         output.status.success() && errors.contains("systemctl did not respond"),
         "{errors}"
     );
+}
+
+fn ports(file: &Path) -> Vec<String> {
+    let tree = configuration(file);
+    let keys = ["/postgresql/listen", "/restapi/listen", "/store/port"];
+    let values = keys.map(|key| tree.pointer(key).map(Value::to_string));
+    values.into_iter().flatten().collect()
+}
+
+#[test]
+fn a_further_cluster_gets_its_own_ports_and_paths_and_a_share_of_the_memory() {
+    let directory = TestDir::new();
+    let [first, second] = ["pgherd.yml", "orders.yml"].map(|it| directory.path().join(it));
+    // The first cluster has the usual ports, which this machine's own server may be using.
+    let options = format!("{CLUSTER} --name a");
+    let port = lasting_port();
+    init(&first, &format!("{options} --port {port}"), "").unwrap();
+    let text = fs::read_to_string(&first).unwrap();
+    fs::write(&first, text.replace(&format!(":{port}"), ":5432")).unwrap();
+
+    let options = format!("{options} --scope orders --database app");
+    let token = init(&second, &options, "").unwrap();
+    assert_eq!(ports(&second).len(), 3);
+    assert!(ports(&second).iter().all(|it| !ports(&first).contains(it)));
+    assert!(value_of(&second, "data_dir").ends_with("/pgherd-orders"));
+    assert!(value_of(&second, "pgpass").ends_with("/pgherd-orders.pgpass"));
+    let buffers_mb = |file| {
+        let value = value_of(file, "shared_buffers");
+        let number: u64 = value[..value.len() - 2].parse().unwrap();
+        number << if value.ends_with("GB") { 10 } else { 0 }
+    };
+    assert_eq!(buffers_mb(&second), buffers_mb(&first) / 2);
+    assert_eq!(init(&second, &options, "").unwrap(), token);
+
+    let other = TestDir::new();
+    let joined = other.path().join("orders.yml");
+    init(&joined, "--join --name b", &token).unwrap();
+    assert_eq!(ports(&joined), ports(&second));
+    init(&joined, "--join --name b", &token).unwrap();
+}
+
+#[test]
+fn the_ports_and_paths_of_another_cluster_or_server_are_refused() {
+    let directory = TestDir::new();
+    let [first, second, data] = ["a.yml", "b.yml", "data"].map(|it| directory.path().join(it));
+    let (port, rest, store) = (lasting_port(), lasting_port(), lasting_pair());
+    let data = data.display();
+    let options =
+        format!("--port {port} --rest-port {rest} --store-port {store} --data-dir {data}");
+    init(
+        &first,
+        &format!("{CLUSTER} --name a --scope a {options}"),
+        "",
+    )
+    .unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (occupied, free) = (listener.local_addr().unwrap().port(), lasting_port());
+    for (options, cause) in [
+        (format!("--port {port}"), "belongs to cluster a"),
+        (
+            format!("--port {free} --rest-port {rest}"),
+            "belongs to cluster a",
+        ),
+        (
+            format!("--port {free} --store-port {}", store + 1),
+            "belongs to cluster a",
+        ),
+        (
+            format!("--port {free} --data-dir {data}"),
+            "belongs to cluster a",
+        ),
+        (format!("--port {free} --rest-port {occupied}"), "is in use"),
+        (
+            format!("--port {free} --store-port {occupied}"),
+            "is in use",
+        ),
+        (format!("--port {free} --rest-port {free}"), "used twice"),
+    ] {
+        let error = init(
+            &second,
+            &format!("{CLUSTER} --name a --scope b {options}"),
+            "",
+        )
+        .unwrap_err();
+        assert!(
+            error.contains(cause) && !second.exists(),
+            "{options}: {error}"
+        );
+    }
+}
+
+#[test]
+fn a_witness_of_another_cluster_chooses_its_own_port_for_the_store() {
+    let (elsewhere, directory) = (TestDir::new(), TestDir::new());
+    let store = lasting_pair();
+    let files = ["a", "b"].map(|scope| {
+        let (port, rest) = (lasting_port(), lasting_port());
+        let options = format!("{CLUSTER} --name a --scope {scope} --port {port} --rest-port {rest} --store-port {store}");
+        let name = format!("{scope}.yml");
+        let token = init(&elsewhere.path().join(scope).join(&name), &options, "").unwrap();
+        let file = directory.path().join(name);
+        // The directory is created, so it must not be the default one.
+        let options = format!("--join --name w --store-dir {}", file.with_extension("").display());
+        init(&file, &options, &token).unwrap();
+        init(&file, &options, &token).unwrap();
+        file
+    });
+    let [of_a, of_b] = files.map(|it| value_of(&it, "port").parse::<u16>().unwrap());
+    assert!(of_a == store && of_b > store + 1, "{of_a} {of_b}");
+}
+
+#[test]
+fn a_file_of_an_earlier_release_keeps_the_usual_paths() {
+    let directory = TestDir::new();
+    let [usual, named] = ["pgherd.yml", "orders.yml"].map(|it| directory.path().join(it));
+    let options = format!(
+        "{CLUSTER} --name a --scope orders --database app --port {}",
+        lasting_port()
+    );
+    let token = init(&usual, &options, "").unwrap();
+    fs::rename(&usual, &named).unwrap();
+    assert_eq!(init(&named, &options, "").unwrap(), token);
 }
