@@ -64,6 +64,7 @@ pub mod query;
 pub mod reinit;
 pub mod reload;
 pub mod remove;
+pub mod requester;
 pub mod restart;
 pub mod restore;
 pub mod rolling_restart;

@@ -101,6 +101,13 @@ impl Recorder {
     fn happened(&mut self, happening: Happening) {
         self.last.seq += 1;
         log::debug!("event {}: {}", happening.kind, happening.data);
+        // This is the only notice of a change that `edit-config` has written to the DCS.
+        if let ("config.recorded", Some(author)) =
+            (happening.kind, happening.data["author"].as_str())
+        {
+            let version = &happening.data["version"];
+            log::info!("version {version} of the dynamic configuration was written by {author}");
+        }
         let event = self.event(happening, pgherd_clock::wall());
         self.store.append(&event.text);
         self.feed.push(event);

@@ -14,13 +14,14 @@ struct StoreManager {
 
 /// Needs a running actix system.
 pub fn start(supervisor: Supervisor, link: &Link) -> ManagedStore {
-    let (link, status) = (link.clone(), link.clone());
+    let (link, status, agents) = (link.clone(), link.clone(), link.clone());
     let manager = StoreManager::start_in_arbiter(&Arbiter::new().handle(), |ctx| {
         ctx.spawn(fut::wrap_future(supervisor.run()));
         StoreManager { link }
     });
     ManagedStore {
         status: Arc::new(move || status.status()),
+        agent_urls: Arc::new(move || agents.agent_urls()),
         requests: manager.recipient(),
     }
 }

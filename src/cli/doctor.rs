@@ -1,7 +1,6 @@
 //! `doctor`: diagnoses problems on this node and in its cluster, and suggests remedies.
 
 mod bundle;
-mod redaction;
 
 use super::run::is_for_witness;
 use super::{check, fail};

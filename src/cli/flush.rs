@@ -6,6 +6,7 @@ use super::session::{Session, deadline, leader_first};
 use awc::http::Method;
 use clap::{Args, ValueEnum};
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request};
+use pgherd_messages::cluster_requests::DirectWrite;
 use pgherd_types::{Cluster, DcsError, DcsWrite, FailoverKey, Member, bail, err};
 
 #[derive(Args)]
@@ -144,7 +145,10 @@ async fn switchover(session: &Session<'_>, scope: &str, cluster: &Cluster) -> Ou
         .write(None, write, deadline())
         .await
     {
-        Ok(()) => deleted(session, scheduled),
+        Ok(()) => {
+            super::requester::report(session, cluster, DirectWrite::CancelSwitchover).await;
+            deleted(session, scheduled)
+        }
         Err(DcsError::Conflict) => {
             bail!("the scheduled switchover was modified concurrently")
         }

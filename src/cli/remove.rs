@@ -4,6 +4,7 @@ use super::console::{Outcome, Verdict};
 use super::list::{Format, members_text};
 use super::session::{Session, deadline};
 use clap::Args;
+use pgherd_messages::cluster_requests::DirectWrite;
 use pgherd_types::bail;
 
 #[derive(Args)]
@@ -51,5 +52,7 @@ pub async fn remove(session: &Session<'_>, arguments: &RemoveArguments) -> Outco
     }
     let removed = session.dcs(scope).await?.remove_all(deadline()).await;
     removed.map_err(|cause| session.dcs_error(&format!("remove the cluster {scope}"), cause))?;
+    session.rest.set_cluster(scope);
+    super::requester::report(session, &cluster, DirectWrite::RemoveCluster).await;
     Ok(Verdict::Done)
 }

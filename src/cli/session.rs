@@ -146,7 +146,7 @@ impl<'a> Session<'a> {
         if connection.insecure {
             ctl.tls.get_or_insert_default().insecure = true;
         }
-        let rest = ctl.client();
+        let rest = ctl.client().with_user(&super::requester::name(&variables));
         Ok(Self {
             console,
             variables,

@@ -128,7 +128,8 @@ impl<'a> Store<'a> {
         Ok(Self {
             console: session.console,
             access,
-            agents: Agents::open(access, &scope)?,
+            agents: Agents::open(access, &scope)?
+                .with_user(super::requester::name(&session.variables)),
         })
     }
 

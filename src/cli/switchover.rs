@@ -12,6 +12,7 @@ use jiff::tz::TimeZone;
 use pgherd_api::events::{EventList, PgBouncerPaused, PgBouncerResumed};
 use pgherd_api::requests::LeaderChangeRequest;
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request, RequestError, Response, printable};
+use pgherd_messages::cluster_requests::DirectWrite;
 use pgherd_types::{
     Cluster, DcsError, DcsWrite, Error, FailoverKey, Member, MemberName, Revision, RevisionGuard,
     Role, SyncName, bail, err, suggestion,
@@ -534,6 +535,11 @@ impl Plan<'_> {
             ),
             Err(cause) => return Err(session.dcs_error("write the failover key", cause)),
         }
+        let write = match action {
+            "failover" => DirectWrite::Failover,
+            _ => DirectWrite::Switchover,
+        };
+        super::requester::report(session, &self.cluster, write).await;
         self.print_now().await?;
         Ok(Verdict::Done)
     }

@@ -8,6 +8,7 @@
 
 mod agent_death;
 mod archiving;
+mod audit;
 mod availability;
 mod backups;
 mod bootstrap;
@@ -85,6 +86,7 @@ mod support;
 mod switchover_api;
 mod sync_deaths;
 mod sync_replication;
+mod targets;
 mod ttl;
 mod walk;
 mod watchdog;

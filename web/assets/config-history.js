@@ -10,8 +10,9 @@ async function loadConfigHistory(headers) {
     if (!$("unencrypted").hidden) return setText("config-note", "This needs the password. Open the page with HTTPS.");
     return open({title: "Show the configuration history?", text: "It can contain secrets.", confirm: "Show", run: loadConfigHistory});
   }
-  const {versions, error = "no response"} = await response?.json().catch(() => null) || {};
-  setText("config-note", versions ? `As of ${localTime(Date.now())}` : `Could not load the history: ${error}`);
+  const {versions, redacted, error = "no response"} = await response?.json().catch(() => null) || {};
+  const masked = redacted ? ". Possible secrets are masked; pgherd config-history shows them" : "";
+  setText("config-note", versions ? `As of ${localTime(Date.now())}${masked}` : `Could not load the history: ${error}`);
   show("config-list", !!versions);
   $("config-rows").replaceChildren(...(versions || []).reverse().map(versionRow));
 }

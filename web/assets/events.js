@@ -37,6 +37,7 @@ const SENTENCES = {
   "sync.changed": syncSentence,
   "config.changed": (d) => d.usable ? `The dynamic configuration changed: ${listed(d.keys)}`
     : `The dynamic configuration in ${DCS} is not valid; the last valid one stays in use`,
+  "config.recorded": (d) => `${d.author} wrote version ${d.version} of the dynamic configuration`,
   "maintenance.changed": (d) => `Maintenance mode was turned ${d.on ? "on" : "off"}`,
   "failsafe.changed": (d) => d.on ? `Failsafe mode keeps the primary running without ${DCS}` : "Failsafe mode is no longer needed",
   "agent.started": (d) => `pgherd ${d.version} started`,
@@ -51,7 +52,7 @@ const SENTENCES = {
   "disk.trouble": (d, me) => d.text ? `${me}: ${d.text}` : `The disk of ${me} is healthy again`,
   "network.slow": (d, me) => d.text ? `${me}: ${d.text}` : `The network of ${me} is no longer reported as slow`,
   "watchdog.changed": (d) => d.on ? "The watchdog is usable" : "The watchdog is required but cannot be used",
-  "request": (d) => `${d.from} requested: ${d.operation}` + (d.refusal ? `. Refused: ${d.refusal}` : ""),
+  "request": (d) => `${d.user ? `${d.user} from ` : ""}${d.from} requested: ${d.operation}` + (d.refusal ? `. Refused: ${d.refusal}` : ""),
   "request.accepted": (d) => `${d.from} requested: ${d.operation}, in the background`,
   "request.ended": (d) => `${d.operation}: ${d.text || d.state}`,
   "certificate.refused": (d) => `Other clients reject the certificate in ${d.setting}: ${d.why}`,

@@ -14,6 +14,7 @@ use crate::operations::background::Background;
 use crate::options::ApiOptions;
 use crate::requests::SharedRequests;
 use crate::stand_in::{self, StandInState};
+use crate::targets::SeenMembers;
 use crate::witness::{self, Witness};
 use crate::{PublishedStatus, routes, worker};
 use actix::{
@@ -102,6 +103,7 @@ impl ApiServer {
             headers,
             tls,
             background: Background::default(),
+            seen_members: SeenMembers::default(),
         };
         Self::bind_app(options, shared, move |app| {
             routes::configure(app, state.clone())

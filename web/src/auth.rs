@@ -196,11 +196,20 @@ impl Access {
         self.check_login(caller.authorization)
     }
 
-    /// For a client on another host that reads the dynamic configuration.
+    /// Whether the client may read the current dynamic configuration in full.
     pub fn check_config_reader(&self, authorization: Option<&[u8]>) -> Result<(), Denied> {
         match self.private_config {
             true => self.check_login(authorization),
             false => Ok(()),
+        }
+    }
+
+    /// Whether the client may see secrets: it has the password or, if none is configured, may send
+    /// changes.
+    pub async fn trusts(&self, caller: Caller<'_>, members: Members<'_>) -> bool {
+        match self.login {
+            Some(_) => self.check_login(caller.authorization).is_ok(),
+            None => self.check(caller, members).await.is_ok(),
         }
     }
 

@@ -4,8 +4,9 @@
 //!
 //! - Routing: `routes`, `query`, `response`, `headers`, `options`.
 //! - Reading: `reading`, `health`, `probes`, `status`, `summary`, `explain`, `survey`, `metrics`,
-//!   `events`, `openapi`, `page`.
-//! - Changes: `operations`, `requests`, `cluster_operation`, `upgrade_bundle`, `backup`, `store`.
+//!   `config`, `targets`, `events`, `openapi`, `page`.
+//! - Changes: `operations`, `requester`, `requests`, `cluster_operation`, `upgrade_bundle`,
+//!   `backup`, `store`.
 //! - Access control: `auth`, `addressee`, `origin`, `plain_http`, `host_header`.
 //! - Sockets and TLS: `api_server`, `listener`, `connection`, `worker`, `refused_handshakes`.
 //! - Without a database or without an agent: `witness`, `stand_in`.
@@ -15,6 +16,7 @@ pub mod api_server;
 pub mod auth;
 mod backup;
 mod cluster_operation;
+mod config;
 pub mod connection;
 pub mod events;
 pub mod explain;
@@ -33,6 +35,7 @@ pub mod probes;
 pub mod query;
 pub mod reading;
 mod refused_handshakes;
+mod requester;
 pub mod requests;
 pub mod response;
 pub mod routes;
@@ -41,6 +44,7 @@ pub mod status;
 mod store;
 pub mod summary;
 mod survey;
+mod targets;
 mod upgrade_bundle;
 mod witness;
 pub mod worker;

@@ -56,7 +56,7 @@ fn info() -> Info {
         .description(Some(
             "The REST API of a PostgreSQL cluster member; see docs/reference/rest-api.md. The \
              X-Pgherd-Member header names the intended member as `scope/name`; other members \
-             reject the request.",
+             reject the request. The X-Pgherd-User header names the requester of a change.",
         ))
         .license(Some(License::new("MIT OR Apache-2.0")))
         .build()

@@ -10,11 +10,14 @@ mod node_requests;
 mod strict_json;
 
 use crate::auth::{Caller, Denied, Members, SharedAccess};
+use crate::config::{Secrets, unmasked};
 use crate::connection::{Client, SharedTls};
 use crate::headers::SharedHeaders;
+use crate::requester::Requester;
 use crate::requests::{SharedRequests, ask, ask_with_progress};
 use crate::response::Response;
 use crate::summary::departures;
+use crate::targets::SeenMembers;
 use crate::{PublishedStatus, backup, cluster_operation, origin, plain_http, store};
 use actix_web::http::{Method, StatusCode, header};
 use actix_web::{HttpRequest, web};
@@ -23,16 +26,17 @@ use body::Body;
 use pgherd_api::Field;
 use pgherd_api::requests::FailsafeRequest;
 use pgherd_messages::cluster_requests::{
-    ConfigEdit, QueryPaused, RequestCancelSwitchover, RequestClusterOperation, RequestConfig,
+    ConfigEdit, DirectWrite, QueryPaused, RequestCancelSwitchover, RequestClusterOperation,
+    RequestConfig,
 };
 use pgherd_messages::coordinator::{FailsafeResponse, RequestFailsafe, RequestNodeOperation};
-use pgherd_messages::events::{EventFeed, EventInput};
+use pgherd_messages::events::EventFeed;
 use pgherd_messages::node::ReloadRequested;
 use pgherd_types::{
     Ending, Machines, MemberName, NodeRequest, NodeRequestResult, NodeStatus, OperationKind,
     OperationRequest,
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,6 +59,7 @@ pub struct State {
     pub tls: SharedTls,
     /// Operations that run in the background.
     pub background: Background,
+    pub seen_members: SeenMembers,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -87,6 +92,8 @@ pub enum Operation {
     Backup,
     /// `POST /reload`.
     Reload,
+    /// `POST /events`.
+    ReportDirectWrite,
     /// `POST /failsafe`.
     Failsafe,
     /// `POST /reach`.
@@ -116,6 +123,7 @@ impl Operation {
             Self::AbortRollingRestart => "abort rolling restart",
             Self::Backup => "backup",
             Self::Reload => "reload",
+            Self::ReportDirectWrite => "report direct write",
             Self::Failsafe => "failsafe",
             Self::Reach => "reach",
             Self::FencingVote => "pledge",
@@ -129,6 +137,20 @@ impl Operation {
             self,
             Self::Failsafe | Self::Reach | Self::FencingVote | Self::Store
         )
+    }
+    /// The response arrives only when the operation has ended.
+    const fn is_slow(self) -> bool {
+        matches!(self, Self::Switchover | Self::Failover | Self::Restart)
+    }
+    /// The refusal for the event log, which is public. That of a configuration can quote a secret.
+    fn public_refusal(self, response: &Response) -> &str {
+        match self {
+            _ if response.code.is_success() => "",
+            Self::PatchConfig | Self::ReplaceConfig | Self::RevertConfig => {
+                response.code.canonical_reason().unwrap_or_default()
+            }
+            _ => response.body.as_deref().unwrap_or_default(),
+        }
     }
     /// The operation for a method and the first segment of a path.
     pub fn named(method: &Method, segment: &str) -> Option<Self> {
@@ -158,6 +180,7 @@ const ROUTES: &[(&str, &str, Operation)] = &[
     ("DELETE", "rolling-restart", Operation::AbortRollingRestart),
     ("POST", "backup", Operation::Backup),
     ("POST", "reload", Operation::Reload),
+    ("POST", "events", Operation::ReportDirectWrite),
     ("POST", "failsafe", Operation::Failsafe),
     ("POST", "reach", Operation::Reach),
     ("POST", "pledge", Operation::FencingVote),
@@ -171,18 +194,19 @@ pub async fn perform(
     payload: web::Payload,
     state: &State,
 ) -> Response {
-    let from = request
-        .peer_addr()
-        .map(|address| address.ip().to_canonical());
-    let client = from.map_or_else(|| "an unknown address".to_owned(), |from| from.to_string());
-    let status = state.status.load_full();
+    let (requester, status) = (Requester::of(request), state.status.load_full());
     let response = match check_access(operation, request, &status, state).await {
         Err(denied) => denied.response(),
         Ok(()) => {
-            let response = allowed(operation, request, payload, (&client, status, state)).await;
-            // Neither unauthorized clients nor agents may flood the event log.
-            if !operation.is_between_agents() {
-                record(operation, &client, &response, &state.requests);
+            if operation.is_slow() {
+                log::info!("REST API: {requester} requests a {}", operation.as_str());
+            }
+            let response = allowed(operation, request, payload, (&requester, status, state)).await;
+            // Neither unauthorized clients nor agents may flood the event log, and a report has
+            // recorded the write that it describes.
+            if !operation.is_between_agents() && operation != Operation::ReportDirectWrite {
+                let refusal = operation.public_refusal(&response);
+                requester.record(operation.as_str(), response.code, refusal, &state.requests);
             }
             response
         }
@@ -192,12 +216,7 @@ pub async fn perform(
     } else {
         log::Level::Info
     };
-    log::log!(
-        level,
-        "REST API: {} requested by {client}, returned {}",
-        operation.as_str(),
-        response.code.as_u16()
-    );
+    requester.log(level, operation.as_str(), response.code);
     response
 }
 
@@ -205,15 +224,15 @@ async fn allowed(
     operation: Operation,
     request: &HttpRequest,
     payload: web::Payload,
-    (client, status, state): (&str, Arc<NodeStatus>, &State),
+    (requester, status, state): (&Requester, Arc<NodeStatus>, &State),
 ) -> Response {
     let body = match body::read(request, payload).await {
         Ok(body) => body,
         Err(response) => return response,
     };
-    let (shared, author) = (state.clone(), format!("REST API from {client}"));
+    let (shared, origin) = (state.clone(), (request.clone(), requester.clone()));
     let work = async move {
-        execute(operation, body, author, &status, &shared)
+        execute(operation, body, origin, &status, &shared)
             .await
             .unwrap_or_else(|response| response)
     };
@@ -226,7 +245,7 @@ async fn allowed(
             state
                 .background
                 .begin(
-                    (operation, client),
+                    (operation, &requester.address),
                     work,
                     state.status.clone(),
                     (&state.feed, sink),
@@ -237,19 +256,22 @@ async fn allowed(
     }
 }
 
-/// Records the request as an event, without its body, which may contain secrets.
-fn record(operation: Operation, client: &str, response: &Response, requests: &SharedRequests) {
-    let Some(events) = requests.get().and_then(|requests| requests.events.as_ref()) else {
-        return;
-    };
-    let outcome = response
-        .body
-        .as_deref()
-        .filter(|_| !response.code.is_success())
-        .unwrap_or_default();
-    let outcome: String = outcome.chars().take(500).collect();
-    let data = json!({"operation": operation.as_str(), "from": client, "status": response.code.as_u16(), "refusal": outcome});
-    events.send(EventInput::Happened("request", data));
+/// Records a change that a command has written to the DCS without a member.
+fn record_direct_write(
+    body: &Body,
+    requester: &Requester,
+    requests: &SharedRequests,
+) -> Result<Response, Response> {
+    let (fields, known) = (body.needed()?, DirectWrite::ALL.map(DirectWrite::as_str));
+    let name = fields.get("operation").and_then(Value::as_str);
+    let name = name.filter(|it| known.contains(it));
+    let name =
+        name.ok_or_else(|| body::bad(format!("operation must be one of: {}", known.join(", "))))?;
+    crate::requests::started(requests)?;
+    let operation = format!("{name} in the DCS");
+    log::info!("{operation} requested by {requester}");
+    requester.record(&operation, StatusCode::OK, "", requests);
+    Ok(Response::text(StatusCode::OK, "recorded"))
 }
 
 pub(crate) async fn check_access(
@@ -261,11 +283,6 @@ pub(crate) async fn check_access(
     if origin::is_foreign(request.headers(), &state.headers.load()) {
         return Err(Denied::Origin);
     }
-    let caller = Caller {
-        address: request.peer_addr().map(|address| address.ip()),
-        verified: Client::of(request).verified,
-        authorization: authorization(request),
-    };
     let members = match operation {
         // The body is signed, and a witness is not a member.
         Operation::Store => return Ok(()),
@@ -273,11 +290,15 @@ pub(crate) async fn check_access(
         Operation::Failsafe => Members::Ignore,
         _ => Members::Count(status.cluster()),
     };
-    let verdict = state.access.load_full().check(caller, members).await;
+    let verdict = state
+        .access
+        .load_full()
+        .check(caller(request), members)
+        .await;
     verdict.map_err(|denied| plain_http::without_prompt(denied, request))
 }
 
-/// Scripts on the member's own host can always read the dynamic configuration.
+/// Scripts on the member's own host can always read the dynamic configuration, without its secrets.
 pub(crate) fn check_config_reader(request: &HttpRequest, state: &State) -> Result<(), Denied> {
     if Client::of(request).local {
         return Ok(());
@@ -289,6 +310,38 @@ pub(crate) fn check_config_reader(request: &HttpRequest, state: &State) -> Resul
     verdict.map_err(|denied| plain_http::without_prompt(denied, request))
 }
 
+/// As in Patroni, `/config` is complete unless the configuration is private.
+pub(crate) fn secrets_in_config(request: &HttpRequest, state: &State) -> Secrets {
+    match state
+        .access
+        .load()
+        .check_config_reader(authorization(request))
+    {
+        Ok(()) => Secrets::Shown,
+        Err(_) => Secrets::Masked,
+    }
+}
+
+/// The history also has the secrets that were removed from the configuration.
+pub(crate) async fn secrets_in_history(request: &HttpRequest, state: &State) -> Secrets {
+    let (access, status) = (state.access.load_full(), state.status.load_full());
+    match access
+        .trusts(caller(request), Members::Count(status.cluster()))
+        .await
+    {
+        true => Secrets::Shown,
+        false => Secrets::Masked,
+    }
+}
+
+fn caller(request: &HttpRequest) -> Caller<'_> {
+    Caller {
+        address: request.peer_addr().map(|address| address.ip()),
+        verified: Client::of(request).verified,
+        authorization: authorization(request),
+    }
+}
+
 fn authorization(request: &HttpRequest) -> Option<&[u8]> {
     Some(request.headers().get(header::AUTHORIZATION)?.as_bytes())
 }
@@ -296,13 +349,16 @@ fn authorization(request: &HttpRequest) -> Option<&[u8]> {
 async fn execute(
     operation: Operation,
     body: Body,
-    author: String,
+    (http_request, requester): (HttpRequest, Requester),
     status: &NodeStatus,
     state: &State,
 ) -> Result<Response, Response> {
     let (now, requests) = (pgherd_clock::now(), &state.requests);
     let config = async |edit| {
-        let request = RequestConfig { edit, author };
+        let request = RequestConfig {
+            edit,
+            author: requester.author(),
+        };
         ask(requests, |r| &r.config, request, REQUEST_TIMEOUT)
             .await
             .map(Response::config_reply)
@@ -323,9 +379,15 @@ async fn execute(
                 false => body.or_empty()?,
             };
             let machines = store::status(requests).map(store::machines);
-            let departed = departures::recent(&state.feed, now.wall).into_keys();
+            let recent = departures::recent(&state.feed, now.wall).into_keys();
+            let mut departed: Vec<_> = recent.map(MemberName).collect();
+            // Every member that `/targets` lists must be removable.
+            if let (OperationKind::Member, Some(cluster)) = (kind, status.cluster()) {
+                let seen = state.seen_members.update(cluster, &state.feed).into_keys();
+                departed.extend(seen.filter(|it| !cluster.members.contains_key(it)));
+            }
             let machines = Machines {
-                departed: departed.map(MemberName).collect(),
+                departed,
                 ..machines.unwrap_or_default()
             };
             operate((endpoint.request)(&fields, machines)?).await
@@ -377,8 +439,8 @@ async fn execute(
             .await?;
             Ok(Response::reply(reply))
         }
-        Operation::PatchConfig => config(ConfigEdit::Patch(body.needed()?)).await,
-        Operation::ReplaceConfig => config(ConfigEdit::Replace(body.needed()?)).await,
+        Operation::PatchConfig => config(ConfigEdit::Patch(unmasked(body.needed()?)?)).await,
+        Operation::ReplaceConfig => config(ConfigEdit::Replace(unmasked(body.needed()?)?)).await,
         Operation::RevertConfig => {
             let version = body.needed()?.get("revert").and_then(Value::as_u64);
             config(ConfigEdit::Revert(version.ok_or_else(|| {
@@ -422,6 +484,7 @@ async fn execute(
             ask(requests, |r| &r.reload, ReloadRequested, REQUEST_TIMEOUT).await?;
             Ok(Response::text(StatusCode::ACCEPTED, "reload scheduled"))
         }
+        Operation::ReportDirectWrite => record_direct_write(&body, &requester, requests),
         Operation::Failsafe => {
             let failsafe_request = parse_failsafe_request(&body)?;
             ask(
@@ -435,7 +498,9 @@ async fn execute(
         }
         Operation::Reach => early::reach(&body, status, requests).await,
         Operation::FencingVote => early::fencing_vote(&body, status, requests).await,
-        Operation::Store => store::receive(store::of(requests)?, &body).await,
+        Operation::Store => {
+            store::receive(store::of(requests)?, &http_request, &body, requests).await
+        }
         Operation::Sigterm => Ok(Response::text(StatusCode::ACCEPTED, "shutdown scheduled")),
     }
 }

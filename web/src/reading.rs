@@ -19,6 +19,8 @@ pub enum Reading {
     ConfigOverrides,
     Failsafe,
     Metrics,
+    /// Service discovery for Prometheus.
+    Targets,
     Explain,
     /// The health of the whole cluster.
     Summary,
@@ -50,6 +52,7 @@ const READINGS: &[(&str, Reading)] = &[
     ("config-overrides", Reading::ConfigOverrides),
     ("failsafe", Reading::Failsafe),
     ("metrics", Reading::Metrics),
+    ("targets", Reading::Targets),
     ("explain", Reading::Explain),
     ("summary", Reading::Summary),
     ("store", Reading::Store),

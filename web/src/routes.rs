@@ -11,19 +11,17 @@ use crate::reading::{Reading, first_segment};
 use crate::requests::ask;
 use crate::response::Response;
 use crate::{
-    addressee, backup, cluster_operation, events, explain, metrics, openapi, page, plain_http,
-    probes, status, store, summary, upgrade_bundle,
+    addressee, backup, cluster_operation, config, events, explain, metrics, openapi, page,
+    plain_http, probes, status, store, summary, targets, upgrade_bundle,
 };
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
 use pgherd_api::cluster::FailsafeMembers;
 use pgherd_assessment::documents::cluster;
-use pgherd_dynamic_config::history::History;
 use pgherd_messages::cluster_requests::QueryOverrides;
 use pgherd_messages::coordinator::ObserveNow;
 use pgherd_types::node_status::NodeStatus;
 use pgherd_types::{Instant, OperationKind, RESIGNATION_HEADER};
-use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,20 +65,15 @@ fn respond_to_read(
             None => never_read(status),
         },
         Reading::ClusterOperation(kind) => operation(status, kind),
-        Reading::Config => config(status),
-        Reading::ConfigHistory => match status.cluster() {
-            Some(cluster) => Response::json(
-                StatusCode::OK,
-                &json!({"versions": History::of(cluster).versions}),
-            ),
-            None => never_read(status),
-        },
         Reading::Failsafe => failsafe(status),
         Reading::OpenApi => openapi::response(&status.store),
         // All but the first need more than the status and are handled by `respond`.
         Reading::Health
         | Reading::Page
+        | Reading::Config
+        | Reading::ConfigHistory
         | Reading::Metrics
+        | Reading::Targets
         | Reading::Explain
         | Reading::Summary
         | Reading::Store
@@ -124,19 +117,6 @@ fn operation(status: &NodeStatus, kind: OperationKind) -> Response {
     Response::json(StatusCode::OK, &document)
 }
 
-fn config(status: &NodeStatus) -> Response {
-    let Some((cluster, _)) = &status.cluster else {
-        return never_read(status);
-    };
-    match cluster.config.as_ref().filter(|config| config.valid) {
-        Some(config) => Response::config(&config.text),
-        None => Response::error(
-            StatusCode::BAD_GATEWAY,
-            "the cluster has no valid dynamic configuration",
-        ),
-    }
-}
-
 /// The members that a primary contacts when it loses the DCS.
 fn failsafe(status: &NodeStatus) -> Response {
     let members = status.cluster().and_then(|it| it.failsafe.as_ref());
@@ -166,7 +146,7 @@ fn bare(verdict: Verdict) -> Response {
     }
 }
 
-fn never_read(status: &NodeStatus) -> Response {
+pub(crate) fn never_read(status: &NodeStatus) -> Response {
     Response::error(
         StatusCode::SERVICE_UNAVAILABLE,
         format!("the cluster has not been read from {} yet", status.store),
@@ -276,6 +256,15 @@ async fn respond(request: &HttpRequest, payload: web::Payload, state: &State) ->
         )
         .await
         .map_or_else(|error| error, |keys| Response::json(StatusCode::OK, &keys)),
+        Some(Reading::Config) => {
+            let secrets = operations::secrets_in_config(request, state);
+            config::current(&state.status.load(), secrets)
+        }
+        Some(Reading::ConfigHistory) => {
+            let secrets = operations::secrets_in_history(request, state).await;
+            config::history(&state.status.load(), secrets)
+        }
+        Some(Reading::Targets) => targets::response(state),
         Some(Reading::Metrics) => metrics(state),
         Some(Reading::Explain) => {
             let status = state.status.load_full();
@@ -309,6 +298,7 @@ pub fn configure(app: &mut web::ServiceConfig, state: State) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::Secrets;
     use pgherd_testkit::patroni_strings;
     use pgherd_testkit::status::{NOW, cluster, primary, replica};
     use pgherd_types::{ConfigKey, Revision};
@@ -331,7 +321,6 @@ mod tests {
             ("//patroni/x/y", 200),
             ("/cluster", 200),
             ("/history/", 200),
-            ("/config", 502),
             ("/failsafe", 502),
             ("/liveness", 200),
             ("/readiness", 200),
@@ -353,7 +342,8 @@ mod tests {
             store: pgherd_types::StoreDescription::new("etcd", String::new()),
             ..NodeStatus::default()
         };
-        for path in ["/cluster", "/history", "/config"] {
+        assert_eq!(config::current(&status, Secrets::Shown).code, 503);
+        for path in ["/cluster", "/history"] {
             let (code, body) = get(path, &status);
             assert_eq!(code, 503, "{path}");
             assert!(body.as_str().unwrap().contains("etcd"), "{body}");
@@ -380,13 +370,10 @@ mod tests {
             status
         };
         assert_eq!(
-            respond_to_read(&Method::GET, "/config", "", &Arc::new(with(true)), NOW).body,
+            config::current(&with(true), Secrets::Shown).body,
             Some(r#"{"ttl": 30, "a": "\u00fc"}"#.to_owned())
         );
-        assert_eq!(
-            respond_to_read(&Method::GET, "/config", "", &Arc::new(with(false)), NOW).code,
-            502
-        );
+        assert_eq!(config::current(&with(false), Secrets::Shown).code, 502);
     }
 
     #[test]

@@ -1,8 +1,10 @@
 //! `GET /store` and `POST /store`, for the managed store. Both work without a quorum.
 
 use crate::operations::body::Body;
+use crate::requester::Requester;
 use crate::requests::SharedRequests;
 use crate::response::Response;
+use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use pgherd_messages::store_manager::{ManagedStore, MemberState, RequestStore, StoreStatus};
 use pgherd_types::{Machines, MemberName, err};
@@ -32,12 +34,20 @@ pub(crate) fn document(store: &ManagedStore) -> Response {
 }
 
 /// The body is signed with the store's secret, which replaces the API's access rules.
-pub(crate) async fn receive(store: &ManagedStore, body: &Body) -> Result<Response, Response> {
-    let request = store
-        .requests
-        .send(RequestStore(Value::Object(body.needed()?)));
-    match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
-        Ok(Ok(Ok(response))) => Ok(Response::json(StatusCode::OK, &response)),
+pub(crate) async fn receive(
+    store: &ManagedStore,
+    request: &HttpRequest,
+    body: &Body,
+    requests: &SharedRequests,
+) -> Result<Response, Response> {
+    let message = RequestStore(Value::Object(body.needed()?));
+    match tokio::time::timeout(REQUEST_TIMEOUT, store.requests.send(message)).await {
+        Ok(Ok(Ok(mut response))) => {
+            if let Some(audit) = response.as_object_mut().and_then(|it| it.remove("audit")) {
+                record(&audit, request, requests);
+            }
+            Ok(Response::json(StatusCode::OK, &response))
+        }
         Ok(Ok(Err(cause))) => Err(Response::error(StatusCode::FORBIDDEN, &cause)),
         Ok(Err(_)) | Err(_) => Err(Response::error(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -47,6 +57,19 @@ pub(crate) async fn receive(store: &ManagedStore, body: &Body) -> Result<Respons
             ),
         )),
     }
+}
+
+/// The user comes from the signed message. A refusal is part of the signed response, and is recorded
+/// as a conflict.
+fn record(audit: &Value, request: &HttpRequest, requests: &SharedRequests) {
+    let text = |key: &str| audit[key].as_str().unwrap_or_default();
+    let requester = Requester::named(request, text("user"));
+    let code = match text("refusal") {
+        "" => StatusCode::OK,
+        _ => StatusCode::CONFLICT,
+    };
+    requester.log(log::Level::Info, text("operation"), code);
+    requester.record(text("operation"), code, text("refusal"), requests);
 }
 
 /// What the store knows about the machines, for the request of a cluster operation.

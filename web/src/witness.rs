@@ -4,6 +4,7 @@ use crate::connection::{Client, SharedTls};
 use crate::headers::{SharedHeaders, add_headers};
 use crate::operations::body;
 use crate::reading::{Reading, first_segment};
+use crate::requests::SharedRequests;
 use crate::response::Response;
 use crate::routes::is_reading;
 use crate::{metrics, store};
@@ -46,7 +47,9 @@ async fn respond(
     let (method, store) = (request.method(), &witness.store);
     match Reading::named(first_segment(request.path())) {
         Reading::Store if method == Method::POST => {
-            store::receive(store, &body::read(request, payload).await?).await
+            // A witness has no event log.
+            let body = body::read(request, payload).await?;
+            store::receive(store, request, &body, &SharedRequests::default()).await
         }
         Reading::Store if is_reading(method) => Ok(store::document(store)),
         Reading::Metrics if is_reading(method) => metrics(witness),

@@ -8,6 +8,7 @@ use awc::http::{Method, StatusCode, Uri};
 use pgherd_api::Verbatim;
 use pgherd_api::events::CloudEvent;
 use pgherd_api::status::Status;
+use pgherd_messages::cluster_requests::USER_HEADER;
 use pgherd_messages::node::STAND_IN_HEADER;
 use pgherd_tls::{ClientConfig, ClientFiles, MemberTls, Unnamed};
 use pgherd_types::{Error, MEMBER_HEADER, Member, Result, ResultExt, addressee, bail, err};
@@ -109,6 +110,7 @@ pub struct Rest {
     /// The cluster whose members get the requests.
     scope: RefCell<String>,
     login: Option<Login>,
+    user: Option<HeaderValue>,
 }
 
 impl Rest {
@@ -120,6 +122,16 @@ impl Rest {
             files,
             scope: RefCell::default(),
             login,
+            user: None,
+        }
+    }
+
+    /// The members record this user as the requester of changes.
+    #[must_use]
+    pub fn with_user(self, user: &str) -> Self {
+        Self {
+            user: HeaderValue::from_str(user).ok(),
+            ..self
         }
     }
 
@@ -139,7 +151,11 @@ impl Rest {
             true => client(Some(self.tls()?.for_member(&member.doc.certificates))),
             false => self.http.clone(),
         };
+        let user = self.user.clone().filter(|_| !method.is_safe());
         let mut request = client.request(method, url);
+        if let Some(user) = user {
+            request = request.insert_header((USER_HEADER, user));
+        }
         if let Ok(name) =
             HeaderValue::from_bytes(addressee(&self.scope.borrow(), &member.name).as_bytes())
         {

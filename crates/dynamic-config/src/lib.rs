@@ -12,6 +12,7 @@ pub mod history;
 mod nearest;
 mod networks;
 mod postgresql;
+pub mod redaction;
 mod roles;
 mod scripts;
 mod settings;

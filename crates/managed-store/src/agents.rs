@@ -25,6 +25,7 @@ pub struct Agents {
     access: Access,
     scope: String,
     query_timeout: Duration,
+    user: Option<String>,
     pub(crate) secret: Secret,
 }
 
@@ -59,6 +60,7 @@ impl Agents {
             access: access.clone(),
             scope: scope.to_owned(),
             query_timeout: PROBE_TIMEOUT,
+            user: None,
             secret,
         })
     }
@@ -74,6 +76,15 @@ impl Agents {
         from: (String, Report),
     ) -> Result<Response, RequestError> {
         self.send(agent, None, Some(from), self.query_timeout).await
+    }
+
+    /// The agents record this user as the requester of commands.
+    #[must_use]
+    pub fn with_user(self, user: String) -> Self {
+        Self {
+            user: Some(user),
+            ..self
+        }
     }
 
     /// For a command that expects dead machines.
@@ -151,6 +162,7 @@ impl Agents {
             nonce: random(),
             command,
             from,
+            user: self.user.clone(),
         };
         let url = format!("{}/store", self.access.rest_url(agent));
         let sent = self.http.post(url).send_json(&request.seal(&self.secret));

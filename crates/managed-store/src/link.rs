@@ -11,8 +11,9 @@ use crate::secret::{Secret, random};
 use crate::{RequestError, problems};
 use arc_swap::ArcSwap;
 use pgherd_membership::{EtcdMember, Report, Role, StoreProblem, StoreStatus};
-use pgherd_types::{Error, Instant, Result, err};
-use serde_json::Value;
+use pgherd_types::{Error, Instant, MemberName, Result, err};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -112,6 +113,16 @@ impl Link {
         status
     }
 
+    /// The URLs of the REST APIs of `store.members`, with the member records applied.
+    pub fn agent_urls(&self) -> BTreeMap<MemberName, String> {
+        let published = self.published.load();
+        let access = &published.options.access;
+        let agents = access.members.iter();
+        agents
+            .map(|it| (it.name.as_str().into(), access.rest_url(it)))
+            .collect()
+    }
+
     /// Waits while this node creates or restarts a store that no other node could provide.
     pub async fn started(&self) {
         let started = async {
@@ -165,7 +176,7 @@ impl Link {
     }
 
     /// Handles the body of `POST /store`. An error means that the request is not authentic or not
-    /// meant for this agent.
+    /// meant for this agent. After an operator's command, the field `audit` describes it to the caller.
     pub async fn receive(&self, envelope: &Value) -> Result<Value> {
         let received = self.published.load_full();
         let request = Request::open(envelope, &received.secret).map_err(RequestError::into_wire)?;
@@ -177,6 +188,7 @@ impl Link {
         if let Some((name, report)) = request.from {
             self.callers.note(name, report);
         }
+        let operation = request.command.as_ref().and_then(|(_, it)| it.operation());
         let wants_keys = matches!(request.command, Some((_, Command::Keys)));
         let result = match request.command.filter(|_| !wants_keys) {
             Some((challenge, command)) => self.execute(challenge, command).await,
@@ -205,7 +217,13 @@ impl Link {
             error: result.as_ref().err().cloned(),
             result: result.unwrap_or_default(),
         };
-        Ok(response.seal(&received.secret))
+        let mut envelope = response.seal(&received.secret);
+        if let Some(operation) = operation {
+            let refusal = response.error.map(|it| it.to_string());
+            envelope["audit"] =
+                json!({"operation": operation, "user": request.user, "refusal": refusal});
+        }
+        Ok(envelope)
     }
 
     async fn execute(&self, challenge: u64, command: Command) -> Result<Value> {
@@ -292,6 +310,7 @@ mod tests {
             nonce: 7,
             command,
             from: None,
+            user: None,
         }
     }
 

@@ -29,6 +29,9 @@ pub(crate) struct Request {
     /// The name and the report of the agent that sends this; `None` from a command.
     #[serde(default)]
     pub from: Option<(String, Report)>,
+    /// The user of a command; `None` from an agent or an earlier release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -45,6 +48,20 @@ pub enum Command {
     /// Returns the public key for one `Deliver`.
     NewKey,
     Deliver(Encrypted),
+}
+
+impl Command {
+    /// The name in the log and the events, if this is a change that an operator requests.
+    pub(crate) fn operation(&self) -> Option<String> {
+        match self {
+            Self::Restart => Some("store restart".to_owned()),
+            Self::Remove(member) => {
+                Some(format!("store remove {}", crate::http::printable(member)))
+            }
+            Self::Recover(_) => Some("store recover".to_owned()),
+            Self::Keys | Self::CheckRestart | Self::NewKey | Self::Deliver(_) => None,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -6,6 +6,46 @@ use pgherd_types::{MemberName, OperationRequest, WallTime};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
+/// Names the user of a client that requests a change, usually as `user@host`.
+pub const USER_HEADER: &str = "X-Pgherd-User";
+const AUTHOR_CHARS_MAX: usize = 128;
+
+/// Makes the name that a client has stated safe for a header, a log line and a terminal.
+pub fn printable_author(text: &str) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || c.is_ascii_graphic() || c == ' ';
+    let characters = text.trim().chars().take(AUTHOR_CHARS_MAX);
+    characters
+        .map(|c| if is_plain(c) { c } else { '?' })
+        .collect()
+}
+
+/// A change that a command has made in the DCS, and reports with `POST /events`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DirectWrite {
+    Switchover,
+    Failover,
+    CancelSwitchover,
+    RemoveCluster,
+}
+
+impl DirectWrite {
+    pub const ALL: [Self; 4] = [
+        Self::Switchover,
+        Self::Failover,
+        Self::CancelSwitchover,
+        Self::RemoveCluster,
+    ];
+
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Switchover => "switchover",
+            Self::Failover => "failover",
+            Self::CancelSwitchover => "cancel switchover",
+            Self::RemoveCluster => "remove cluster",
+        }
+    }
+}
+
 /// A response to a REST client: HTTP status and body.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Reply {

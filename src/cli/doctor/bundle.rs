@@ -1,13 +1,13 @@
 //! `doctor --bundle`: one tar archive for a bug report. It omits PostgreSQL's log, which can contain
 //! statements and their data.
 
-use super::redaction::Redaction;
 use crate::cli::console::{Console, Stop};
 use crate::cli::session::{CalledAs, Connection, Session};
 use crate::cli::variables;
 use awc::http::Method;
 use futures_util::future::join_all;
 use pgherd_api_client::Request;
+use pgherd_dynamic_config::redaction::Redaction;
 use pgherd_state_file::names;
 use pgherd_types::{Member, Result, err};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-"""A Prometheus server with the rules of config/prometheus, whose `for` durations are shortened."""
+"""A Prometheus server with the configuration of config/prometheus, whose `for` durations are shortened."""
 
 import json
 import re
@@ -6,6 +6,8 @@ import time
 import urllib.parse
 from pathlib import Path
 from typing import Any, Self
+
+import yaml
 
 from harness.cluster import Cluster
 from harness.host import free_port
@@ -31,9 +33,11 @@ class Prometheus:
         rules, count = re.subn(r"\bfor: (?P<number>\d+)(?P<unit>[smh])\b", shorten_duration, rules)
         assert count, "the rules have no `for` durations"
         (self._home / "alerts.yml").write_text(rules)
-        targets = [f"{node.address}:{node.rest.port}" for node in cluster.nodes]
-        job = {"job_name": "pgherd", "scheme": "https", "tls_config": {"ca_file": str(ca_file)}, "static_configs": [{"targets": targets}]}
-        config = {"global": {"scrape_interval": "1s", "evaluation_interval": "1s"}, "rule_files": ["alerts.yml"], "scrape_configs": [job]}
+        config = yaml.safe_load((REPOSITORY / "config/prometheus/prometheus.yml").read_text())
+        config["global"] = {"scrape_interval": "1s", "evaluation_interval": "1s"}
+        tls = {"tls_config": {"ca_file": str(ca_file)}}
+        sources = [{"url": f"https://{node.address}:{node.rest.port}/targets", "refresh_interval": "1s", **tls} for node in cluster.nodes]
+        config["scrape_configs"][0] |= {"http_sd_configs": sources, **tls}
         # JSON is valid YAML.
         (self._home / "prometheus.yml").write_text(json.dumps(config))
 

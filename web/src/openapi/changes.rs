@@ -131,6 +131,11 @@ pub fn described(change: Operation) -> Described {
             None,
             vec![text_response(202, "the reload was started")],
         ),
+        Operation::ReportDirectWrite => changing(
+            "Record a change that a command has written directly to $DCS",
+            Some((Body::any_object().requiring("operation"), true)),
+            vec![text_response(200, "the change was recorded")],
+        ),
         Operation::Failsafe => {
             let body = Body::of::<FailsafeRequest>();
             let responses = vec![

@@ -5,6 +5,7 @@ use super::parts::{
     Body, Described, NEVER_READ, Payload, number, one_of, parameter, query, text, text_like,
 };
 use crate::reading::Reading;
+use crate::targets::TargetGroups;
 use pgherd_api::cluster::{ClusterStatus, FailsafeMembers, History};
 use pgherd_api::events::EventList;
 use pgherd_api::explain::Explanation;
@@ -96,6 +97,17 @@ pub fn described(reading: Reading) -> Described {
         Reading::Metrics => Described::reading(
             "Metrics for Prometheus",
             vec![(200, "always", Payload::Other("text/plain"))],
+        ),
+        Reading::Targets => Described::reading(
+            "The members and witnesses, for the HTTP service discovery of Prometheus",
+            vec![
+                (
+                    200,
+                    "never empty; a failed member is listed until it is removed",
+                    Payload::json::<TargetGroups>(),
+                ),
+                NEVER_READ,
+            ],
         ),
         Reading::Explain => Described::reading(
             "The reason for the current decision, and the failover candidates",
@@ -210,7 +222,11 @@ fn config(summary: &'static str) -> Described {
     Described::reading(
         summary,
         vec![
-            (200, "as stored", Payload::Json(Body::any_object())),
+            (
+                200,
+                "as stored; without the password, strings may be masked",
+                Payload::Json(Body::any_object()),
+            ),
             (
                 401,
                 "with `restapi.managed_tls`, other hosts need the password",

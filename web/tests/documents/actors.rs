@@ -50,6 +50,7 @@ pub fn start() -> SharedRequests {
         survey: Some(mock.clone().recipient()),
         store: Some(ManagedStore {
             status: Arc::new(store),
+            agent_urls: Arc::new(|| [("w".into(), "http://10.0.0.7:8008".into())].into()),
             requests: mock.recipient(),
         }),
         ..Requests::default()

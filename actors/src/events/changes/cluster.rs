@@ -2,6 +2,8 @@
 
 use super::{Happening, Phases, cluster_operation, ms};
 use pgherd_api::cluster::Failover;
+use pgherd_dynamic_config::history::History;
+use pgherd_messages::cluster_requests::printable_author;
 use pgherd_types::{Cluster, MemberName, NodeStatus, SyncSeen};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
@@ -25,6 +27,7 @@ pub fn changes(
     members(before, after, happened);
     sync(before, after, status, happened);
     config(before, after, happened);
+    config_authors(before, after, happened);
     manual(before, after, happened);
 }
 
@@ -108,14 +111,14 @@ fn members(before: &Cluster, after: &Cluster, happened: &mut Vec<Happening>) {
             .filter(|state| !state.is_empty());
         Some(streams.unwrap_or(&doc.state).to_owned())
     };
-    for name in before
+    for (name, member) in before
         .members
-        .keys()
-        .filter(|name| !after.members.contains_key(*name))
+        .iter()
+        .filter(|(name, _)| !after.members.contains_key(*name))
     {
         happened.push(Happening::new(
             "member.lost",
-            json!({"member": name.as_str()}),
+            json!({"member": name.as_str(), "api_url": member.doc.api_url}),
         ));
     }
     for (name, member) in &after.members {
@@ -174,6 +177,24 @@ fn config(before: &Cluster, after: &Cluster, happened: &mut Vec<Happening>) {
         "config.changed",
         json!({"revision": revision, "usable": valid, "keys": keys}),
     ));
+}
+
+/// The history is written after the configuration, so the author needs an event of its own.
+fn config_authors(before: &Cluster, after: &Cluster, happened: &mut Vec<Happening>) {
+    if before.config_history == after.config_history {
+        return;
+    }
+    let known = History::of(before).versions;
+    for version in History::of(after).versions {
+        if let Some(author) = version
+            .author
+            .as_ref()
+            .filter(|_| !known.contains(&version))
+        {
+            let data = json!({"version": version.version, "author": printable_author(author)});
+            happened.push(Happening::new("config.recorded", data));
+        }
+    }
 }
 
 fn differing(

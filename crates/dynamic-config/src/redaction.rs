@@ -1,10 +1,11 @@
-//! Removes secrets from the contents of a bug report. A secret can hide in any command, URL or
-//! parameter, so a string in a configuration is kept only if its key is known to be harmless.
+//! Removes secrets from bug reports and from responses to unauthenticated clients. A secret can hide
+//! in any command, URL or parameter, so a string in a configuration is kept only if its key is known
+//! to be harmless.
 
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-const MASK: &str = "(redacted)";
+pub const MASK: &str = "(redacted)";
 const HARMLESS: &str = "address allowed_networks bin_dir config_dir connect_address data_dir \
     denied_networks host hosts interface level listen members mode name namespace password_encryption \
     pgpass phase plugin role scope shared_preload_libraries site state_dir synchronous_commit \
