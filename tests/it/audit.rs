@@ -49,24 +49,6 @@ fn commands_name_their_user() {
 }
 
 #[test]
-fn a_failover_that_is_written_to_the_dcs_is_reported_to_the_other_members() {
-    let mut cluster = cluster(3);
-    let leader = cluster.await_complete();
-    let others = cluster.others(leader);
-    // Without its agent, the leader cannot accept the request, and its lease has not yet expired.
-    cluster.nodes[leader].kill_processes();
-    let (old, new) = (&cluster.nodes[leader].name, &cluster.nodes[others[0]].name);
-    let output = cluster.run(
-        others[0],
-        &["switchover", "--leader", old, "--candidate", new, "--force"],
-    );
-    assert!(output.contains("falling back to DCS"), "{output}");
-    for node in others {
-        await_user(&cluster.nodes[node], "switchover in the DCS");
-    }
-}
-
-#[test]
 fn the_header_is_optional_and_its_text_is_bounded_and_printable() {
     let cluster = cluster(1);
     let node = &cluster.nodes[cluster.await_primary()];

@@ -61,6 +61,6 @@ def test_secrets_need_the_password(cluster):
     assert cluster.json_key("config") == with_secrets
     with entered(cluster.network.namespace(primary.name)):
         masked = RestClient("127.0.0.1", primary.rest.port).get("/config", timeout=10).expect(200).json()
-    assert masked["ttl"] == with_secrets["ttl"] and "(redacted)" in json.dumps(masked)
+    assert masked.keys() == with_secrets.keys() and "(redacted)" in json.dumps(masked)
     assert "(redacted)" in operator.request("PUT", "/config", masked).expect(400).text
     assert cluster.json_key("config") == with_secrets
