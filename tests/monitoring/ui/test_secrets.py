@@ -42,7 +42,7 @@ def test_secrets_need_the_password(cluster):
     commands = {"archive_mode": "on", "archive_command": f"KEY={SECRET} false", "app.url": f"https://user:{SECRET}@127.0.0.1/"}
     recovery = {"restore_command": f"KEY={SECRET} false"}
     with_secrets = patch(pg_hba=[*rules, LDAP_RULE, RADIUS_RULE], parameters=commands, recovery_conf=recovery).expect(200).json()
-    version = operator.get("/config-history", timeout=10).json()["versions"][-1]["version"]
+    version = cluster.json_key("config_history")["versions"][-1]["version"]
     # A refusal can quote the rejected value.
     assert patch(pg_hba=[LDAP_RULE.replace("alice 127.0.0.1/32", "all all")]).status >= 400
     assert patch(parameters={"work_mem": SECRET}).status >= 400
