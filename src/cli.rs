@@ -16,7 +16,7 @@
 //!
 //! The other modules are shared:
 //!
-//! - Reaching the cluster: `session`, `config_file`, `dcs_url` and `long_request`.
+//! - Reaching the cluster: `session`, `config_file`, `dcs_url`, `long_request` and `requester`.
 //! - Choosing members: `selection`, `diagnosed_members` and `leader_change` (warnings).
 //! - Values: `dynamic_config`, `config_change`, `schedule` (timestamps), `application` and `drivers`
 //!   (connection strings), and `installed_postgres`.
