@@ -5,6 +5,11 @@
 //! An invalid value is reported, and its key keeps the previous value. Writers (the REST API and
 //! `edit-config`) reject new errors but tolerate existing ones, so that these do not block
 //! unrelated changes. The harmless values in `tolerated` cause only warnings.
+//!
+//! - Sections and keys: `settings`, `timings`, `postgresql`, `networks`, `sockets`, `roles`,
+//!   `scripts`, `slots`, `standby_cluster` and `backup`.
+//! - Parsing and diagnostics: `values`, `findings` and `nearest`.
+//! - Whole documents: `history` and `redaction`.
 
 mod backup;
 mod findings;
