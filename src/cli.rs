@@ -17,7 +17,7 @@
 //! The other modules are shared:
 //!
 //! - Reaching the cluster: `session`, `config_file`, `host_clusters` (files by name), `dcs_url`,
-//!   `remote` (`--url`) and `long_request`.
+//!   `remote` (`--url`), `long_request` and `requester`.
 //! - Choosing members: `selection`, `diagnosed_members` and `leader_change` (warnings).
 //! - Values: `dynamic_config`, `config_change`, `schedule` (timestamps), `application` and `drivers`
 //!   (connection strings), and `installed_postgres`.
@@ -68,6 +68,7 @@ pub mod reinit;
 pub mod reload;
 pub mod remote;
 pub mod remove;
+pub mod requester;
 pub mod restart;
 pub mod restore;
 pub mod rolling_restart;
