@@ -16,7 +16,7 @@ pub use unit::Unit;
 const SERVICE_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The directory of the files that `pgherd.service` and `pgherd@.service` read.
-const DIRECTORY: &str = "/etc/pgherd";
+pub const DIRECTORY: &str = "/etc/pgherd";
 
 /// An agent that is running, or that a unit starts at boot.
 pub struct HostAgent {

@@ -56,7 +56,7 @@ impl Found {
     /// The value of `-c` that the commands in hints need in order to reach the same cluster.
     pub fn name_for_hints(&self) -> Option<String> {
         let selected_as = self.selected_as.clone();
-        let name = selected_as.or_else(|| host_clusters::name_of(&self.file));
+        let name = selected_as.or_else(|| host_agents::instance_of(&self.file).map(str::to_owned));
         name.filter(|_| self.file != Path::new(OF_AGENT))
     }
 

@@ -1,12 +1,10 @@
 //! The clusters of this host, and their configuration files by name.
 
 use super::config_file::{self, Found, OF_AGENT};
-use crate::host_agents::is_same_path;
+use crate::host_agents::{DIRECTORY, is_same_path};
 use pgherd_api_client::printable;
 use pgherd_types::{Result, bail};
 use std::path::{Path, PathBuf};
-
-pub const DIRECTORY: &str = "/etc/pgherd";
 
 pub struct HostCluster {
     /// The scope, or the stem of a file that is unreadable or invalid.
@@ -100,10 +98,4 @@ pub fn resolve(given: PathBuf) -> Result<Found> {
         _ => return Ok(given.into()),
     };
     found.selected_as(name).readable()
-}
-
-/// The name with which `-c` selects a file in `/etc/pgherd` other than the default.
-pub fn name_of(file: &Path) -> Option<String> {
-    let stem = file.file_stem()?.to_str()?;
-    (file == named_file(stem) && file != Path::new(OF_AGENT)).then(|| stem.to_owned())
 }

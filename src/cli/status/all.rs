@@ -2,9 +2,10 @@
 
 use super::{Format, StatusArguments, exit_code, headline, label, plain, summary, with_colour};
 use crate::cli::console::{Console, Outcome, Stop, Verdict};
-use crate::cli::host_clusters::{self, DIRECTORY, HostCluster};
+use crate::cli::host_clusters::{self, HostCluster};
 use crate::cli::session::{CalledAs, Connection, Session};
 use crate::cli::{config_file, hints};
+use crate::host_agents::DIRECTORY;
 use futures_util::future::join_all;
 use pgherd_api::summary::Level;
 use pgherd_api_client::printable;
