@@ -50,7 +50,7 @@ release: dist ## build the deb, the rpm, the archive and their checksums in targ
 	sh scripts/release $(packaged)
 
 demo: deps debug ## run a three-node cluster on this machine until Ctrl-C
-	sh scripts/demo
+	exec "$(TARGET)/debug/pgherd" demo
 
 docs: ## build the manual as a searchable site in target/manual
 	python3 scripts/manual

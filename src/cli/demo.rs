@@ -4,11 +4,12 @@
 
 mod nodes;
 mod outage;
+mod unprivileged;
 mod writer;
 
 use clap::Args;
 use nodes::Cluster;
-use pgherd_types::{Result, err};
+use pgherd_types::Result;
 use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -28,12 +29,6 @@ pub struct DemoArguments {
 }
 
 pub fn demo(arguments: &DemoArguments) -> ExitCode {
-    if rustix::process::geteuid().is_root() {
-        return super::fail(err!(
-            "demo: PostgreSQL cannot run as root",
-            hint = "run as an unprivileged user, or use `make demo`"
-        ));
-    }
     let runtime = match tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -41,6 +36,10 @@ pub fn demo(arguments: &DemoArguments) -> ExitCode {
         Ok(runtime) => runtime,
         Err(e) => return super::fail(format!("demo: could not start the async runtime: {e}")),
     };
+    if rustix::process::geteuid().is_root() {
+        let code = runtime.block_on(unprivileged::run(arguments));
+        return code.unwrap_or_else(|cause| super::fail(format!("demo: {cause}")));
+    }
     let (mut cluster, outcome) = match Cluster::prepare(arguments.bin_dir.as_deref()) {
         Err(cause) => return super::fail(format!("demo: {cause}")),
         Ok(mut cluster) => {

@@ -33,8 +33,9 @@ def assert_nothing_is_left(server: Server) -> None:
     assert not list(server.path("/srv/demo").iterdir())
 
 
-def test_the_suggested_failover_is_early_and_ctrl_c_leaves_nothing(server: Server) -> None:
-    server.check(f"cd /; {DEMO} >/var/log/demo.log 2>&1 & demo=$!")
+@pytest.mark.parametrize("demo", [DEMO, "env TMPDIR=/srv/demo pgherd demo"], ids=["postgres", "root"])
+def test_the_suggested_failover_is_early_and_ctrl_c_leaves_nothing(server: Server, demo: str) -> None:
+    server.check(f"cd /; {demo} >/var/log/demo.log 2>&1 & demo=$!")
     log = server.path("/var/log/demo.log")
     wait_until("the demo is up", lambda: "Ctrl-C" in log.read_text(), STATE_TIMEOUT)
     ((kill, primary),) = re.findall(r"(kill -KILL [\d ]+)#.* (pg\d)$", log.read_text(), re.MULTILINE)
@@ -53,8 +54,12 @@ def test_the_suggested_failover_is_early_and_ctrl_c_leaves_nothing(server: Serve
 
 @pytest.mark.smoke
 def test_a_single_run_loses_no_rows(server: Server) -> None:
-    output = server.check(f"cd /; {DEMO} --once")
+    """As root, with a binary and a working directory that postgres cannot access."""
+    server.check("install -d -m 700 /root/private; mv /usr/local/bin/pgherd /root/private; cd /root/private")
+    assert "status 1" in server.check("TMPDIR=/srv/demo ./pgherd demo --bin-dir missing || echo status $?")
+    output = server.check("TMPDIR=/srv/demo ./pgherd demo --once")
     print(output)
+    assert "switching to the user postgres" in output
     (downtime,) = re.findall(r"writes were down for (\S+) s", output)
     assert "\n0 of " in output and float(downtime) < EARLY_FAILOVER_TIMEOUT
     assert_nothing_is_left(server)

@@ -338,7 +338,7 @@ fn spawn(mut command: Command, log: &Path) -> Result<Child> {
         .with_context(|| format!("could not start {program}"))
 }
 
-fn terminate(child: &Child) {
+pub fn terminate(child: &Child) {
     if let Some(pid) = i32::try_from(child.id())
         .ok()
         .and_then(rustix::process::Pid::from_raw)
