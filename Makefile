@@ -20,6 +20,11 @@ export RUST_TEST_THREADS ?= $(shell expr 4 \* $$(nproc))
 TARGET = $${CARGO_TARGET_DIR:-target}
 # PROGRAM packages or tests an existing binary instead of building one.
 packaged = "$(or $(PROGRAM),$(TARGET)/dist/pgherd)"
+# A release has the binaries for glibc 2.28. PROGRAM and ARM64_PROGRAM replace them; with only PROGRAM,
+# it has no arm64 packages.
+portable = $(TARGET)/portable/$(1)-unknown-linux-gnu/dist/pgherd
+released = "$(or $(PROGRAM),$(call portable,x86_64))"
+released_arm64 = $(if $(ARM64_PROGRAM),"$(ARM64_PROGRAM)",$(if $(PROGRAM),,"$(call portable,aarch64)"))
 # The system suites test the debug or the release build, or with PACKAGED=1 the binary of the packages.
 tested = $(if $(PROGRAM)$(PACKAGED),$(packaged),$(TARGET)/$(1)/pgherd)
 built = $(if $(PROGRAM)$(PACKAGED),dist,$(1))
@@ -29,7 +34,7 @@ seeds_or = $(if $(filter command environment,$(origin SEEDS)),$(SEEDS),$(1))
 # The value of a variable, which must be in a list.
 choice = $(or $(filter $($(1)),$(2)),$(error unknown $(1) "$($(1))"; use one of: $(2)))
 
-.PHONY: all help build install package release demo docs test bench lint deps clean debug dist
+.PHONY: all help build install package release demo docs test bench lint deps clean debug dist portable-x86_64 portable-aarch64
 
 all: build
 
@@ -46,8 +51,10 @@ install: dist ## install the binary, the systemd units, the manual and samples b
 package: ## build a package in target/packages, or a container image: FORMAT=deb
 	@$(MAKE) --no-print-directory $(call choice,FORMAT,$(FORMATS))
 
-release: dist ## build the deb, the rpm, the archive and their checksums in target/packages/VERSION
-	sh scripts/release $(packaged)
+release: portable-x86_64 portable-aarch64 ## build all packages for x86-64 and arm64, and signed repositories with KEY=FILE
+	CARGO="$(CARGO)" sh scripts/release $(released) $(released_arm64)
+	$(if $(KEY),sh scripts/sign-release "$(TARGET)/packages/$$(sh scripts/version)" "$(TARGET)/packages/repository" "$(KEY)",\
+		@echo "The packages are not signed. For signed apt and yum repositories, set KEY to the file of an OpenPGP secret key.")
 
 demo: deps debug ## run a three-node cluster on this machine until Ctrl-C
 	exec "$(TARGET)/debug/pgherd" demo
@@ -86,6 +93,12 @@ debug:
 dist:
 	$(if $(PROGRAM),,$(CARGO) build --locked --profile dist --features dist --bin pgherd)
 
+portable-x86_64:
+	$(if $(PROGRAM),,sh scripts/build-portable x86_64)
+
+portable-aarch64:
+	$(if $(PROGRAM)$(ARM64_PROGRAM),,sh scripts/build-portable aarch64)
+
 # Packages. `deb` needs dpkg-dev, `rpm` needs rpmbuild, and `image` needs podman or
 # BUILDER="buildah build".
 .PHONY: $(FORMATS)
@@ -109,16 +122,17 @@ $(addprefix prepare-,compat monitoring restore stores upgrade watchdog api soak 
 $(addprefix prepare-,$(SYSTEM_SUITES)): prepare-%:
 	sh scripts/test-system $* --install
 prepare-hosts: old-package
-prepare-packages prepare-image: dist
+prepare-packages prepare-image: portable-x86_64
+prepare-packages: $(if $(filter-out portable,$(PART)),,portable-aarch64)
 prepare-packages prepare-image prepare-install:
-	sh scripts/install-deps buildah cpio createrepo-c debootstrap dnf dpkg-dev git iproute2 rpm
+	sh scripts/install-deps buildah cpio createrepo-c debootstrap dnf dpkg-dev git gnupg iproute2 python3-gpg qemu-user rpm
 prepare-lint:
 	sh scripts/venv lint
 prepare-explore:
 	$(CARGO) build --profile explore -p pgherd-sim --features mimalloc --bin explore
 # The builds have separate directories, and much of the packaged build uses only one core.
 prepare-release: deps
-	@$(MAKE) --no-print-directory --jobs=2 dist test-binaries prepare-explore old-package
+	@$(MAKE) --no-print-directory --jobs=2 portable-x86_64 test-binaries prepare-explore old-package
 
 test-binaries: deps
 	$(CARGO) test --workspace --no-run
@@ -141,7 +155,7 @@ run_options = $(if $(DEADLINE),--deadline $(DEADLINE)) $(if $(AGAIN),--again)
 .PHONY: release-report nightly-report nightly-list
 
 test-release:
-	@python3 scripts/test-parts release $(selected_parts) $(run_options) --program $(packaged)
+	@python3 scripts/test-parts release $(selected_parts) $(run_options) --program $(released)
 
 test-nightly:
 	@python3 scripts/test-parts nightly $(selected_parts) $(run_options)
@@ -172,10 +186,11 @@ test-walk:
 test-versions:
 	CARGO="$(CARGO)" sh scripts/test-versions
 
-package_test_debian = sh tests/packages/debian $(packaged)
-package_test_image = sh tests/packages/image $(packaged)
+package_test_debian = sh tests/packages/debian $(released)
+package_test_portable = sh tests/packages/portable $(released) $(released_arm64)
+package_test_image = sh tests/packages/image $(released)
 package_test_install = CARGO="$(CARGO)" sh tests/packages/cargo-install
-PACKAGE_PARTS = debian image install
+PACKAGE_PARTS = portable debian image install
 
 test-packages:
 	$(foreach part,$(if $(PART),$(call choice,PART,$(PACKAGE_PARTS)),$(PACKAGE_PARTS)),$(package_test_$(part)) &&) true

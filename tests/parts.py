@@ -23,6 +23,7 @@ class Share(Enum):
 
 _PRODUCT = (
     *("Cargo.*", "actors", "config", "crates", "src", "web", "scripts/image", "scripts/install", "scripts/package", "scripts/release"),
+    *("scripts/build-portable", "scripts/repository", "scripts/sbom", "scripts/sign-release"),
     *(":!*.md", ":!*/tests/*", ":!*tests.rs", ":!crates/sim", ":!crates/testkit"),
 )
 _SIMULATORS_AND_MODELS = ("crates/sim", "crates/kernel/tests", "crates/membership/tests", "scripts/test-bugs", "*.patch")
@@ -103,6 +104,7 @@ GATE = (
         "backups.test_recovery_with_another_tool[pgBackRest]",
     ),
     system("hosts.patroni", "patroni"),
+    Part("packages.portable", {"PART": "portable"}, Share.CORE),
     Part("packages.debian", {"PART": "debian"}, Share.CORE),
     system(
         "busy.failovers",
@@ -194,7 +196,7 @@ NIGHTLY = (
     named("long.simulator", Source.SIMULATION),
     Part("walk", {"SEEDS": datetime.now(UTC).strftime("%Y%m%d")}),
     *(Part(f"versions.{name}", {"VERSIONS": name}) for name in ("etcd", "managed", "13", "14", "16", "17", "18", "19")),
-    *(named(f"packages.{name}") for name in ("debian", "image", "install")),
+    *(named(f"packages.{name}") for name in ("portable", "debian", "image", "install")),
     *(named(f"monitoring.{name}") for name in ("alerts", "api", "ui")),
     Part("compat"),
     Part("disks"),
