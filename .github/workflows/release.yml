@@ -1,3 +1,4 @@
+# CONTRIBUTING.md lists what the repository's owner must set up.
 name: Release
 
 on:
@@ -11,13 +12,13 @@ jobs:
   build:
     runs-on: ubuntu-latest
     timeout-minutes: 300
-    # The container of ci.yml. Debian 12 is the oldest tested system, and the binary can depend on
-    # the version of the C library that it is built with.
+    # The container of ci.yml.
     container:
       image: rust:1-bookworm
       options: --init --privileged --cgroupns=host --tmpfs /dev/shm:rw,exec,size=8g
     env:
       PGHERD_TEST_UPGRADE: "yes"
+      ARM64_BINARY: target/portable/aarch64-unknown-linux-gnu/dist/pgherd
     steps:
       - uses: actions/checkout@v4
         with:
@@ -37,8 +38,21 @@ jobs:
       # Loop devices that the kernel adds later do not appear in a container's /dev.
       - run: for n in $(seq 0 63); do [ -e "/dev/loop$n" ] || mknod "/dev/loop$n" b 7 "$n"; done
       - run: make test SUITE=release
-      - name: Package the binary that the gate has tested
-        run: make release PROGRAM=target/gate/pgherd
+      - run: make portable-aarch64
+      - name: Start both binaries with glibc 2.28
+        run: make test SUITE=packages PART=portable PROGRAM=target/gate/pgherd ARM64_PROGRAM="$ARM64_BINARY"
+      - name: Package the binaries that have been tested
+        run: make release PROGRAM=target/gate/pgherd ARM64_PROGRAM="$ARM64_BINARY"
+      - name: Package the chart, with this release's image as its default
+        shell: bash
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          cp -r config/helm "$RUNNER_TEMP/chart"
+          sed -i "s|^image: \"\"\$|image: ghcr.io/${GITHUB_REPOSITORY,,}:$version|" "$RUNNER_TEMP/chart/values.yaml"
+          grep '^image: ghcr' "$RUNNER_TEMP/chart/values.yaml"
+          "$(sh scripts/fetch-store helm)" package "$RUNNER_TEMP/chart" --version "$version" --app-version "$version" --destination "$RELEASE_DIR"
+          cd "$RELEASE_DIR"
+          sha256sum "pgherd-$version.tgz" >>SHA256SUMS
       - name: Check that the gate still holds, and publish its report
         if: ${{ !cancelled() }}
         # Naming the shell enables pipefail.
@@ -58,21 +72,82 @@ jobs:
           path: ${{ env.RELEASE_DIR }}
           if-no-files-found: error
 
-  # A separate job, so that no build script runs with write access. A maintainer publishes the draft.
-  draft:
+  image:
     needs: build
     runs-on: ubuntu-latest
-    timeout-minutes: 10
-    permissions:
-      contents: write
+    timeout-minutes: 90
     steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
       - uses: actions/download-artifact@v4
         with:
           name: packages
-      - run: sha256sum --check SHA256SUMS
-      - env:
-          GH_TOKEN: ${{ github.token }}
-          GH_REPO: ${{ github.repository }}
+          path: release
+      - run: sudo apt-get update && sudo apt-get install -y podman qemu-user-static
+      - run: |
+          mkdir images
+          for architecture in amd64 arm64; do
+            sh scripts/image release/pgherd_*_"$architecture".deb --platform "linux/$architecture" --pull=always
+            test "$(podman run --rm --pull=never --platform "linux/$architecture" pgherd pgherd --version)" = "pgherd ${GITHUB_REF_NAME#v}"
+            podman save --format oci-archive --output "images/pgherd-${GITHUB_REF_NAME#v}-image-$architecture.tar" pgherd
+          done
+          cd images
+          sha256sum pgherd* >IMAGE_SHA256SUMS
+      - uses: actions/upload-artifact@v4
+        with:
+          name: images
+          path: images
+          if-no-files-found: error
+
+  # A separate job, so that no build script runs with the key or with write access. When a maintainer
+  # publishes the draft, publish.yml distributes its files.
+  draft:
+    needs: image
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    environment: release
+    # The versions of gpg and rpm that the tests use.
+    container: debian:12
+    permissions:
+      contents: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+      GH_REPO: ${{ github.repository }}
+    steps:
+      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates createrepo-c dpkg-dev gh git gnupg rpm
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: "{packages,images}"
+          merge-multiple: true
+          path: release
+      - name: Start from the repositories of the latest release
+        run: |
+          mkdir repository
+          latest=$(gh api "repos/$GH_REPO/releases?per_page=100" --jq 'map(select((.draft or .prerelease) | not)) | max_by(.published_at) | .tag_name // empty')
+          if [ -n "$latest" ]; then
+            gh release download "$latest" --pattern pgherd-repository.tar
+            tar -C repository -xf pgherd-repository.tar
+          fi
+      - name: Sign
+        env:
+          SIGNING_KEY: ${{ secrets.SIGNING_KEY }}
+          KEY_PASSPHRASE: ${{ secrets.KEY_PASSPHRASE }}
+        run: |
+          if [ -z "$SIGNING_KEY" ]; then
+            echo "::error::The secret SIGNING_KEY is not set. See CONTRIBUTING.md."
+            exit 1
+          fi
+          cat release/IMAGE_SHA256SUMS >>release/SHA256SUMS
+          key=$(mktemp)
+          trap 'rm -f "$key"' EXIT
+          printenv SIGNING_KEY >"$key"
+          sh scripts/sign-release release repository "$key"
+      - working-directory: release
+        env:
           PRERELEASE: ${{ contains(github.ref_name, '-') }}
         run: |
           gh release create "$GITHUB_REF_NAME" --draft --verify-tag --prerelease="$PRERELEASE" \
