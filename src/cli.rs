@@ -23,6 +23,7 @@
 //!   (connection strings), and `installed_postgres`.
 //! - The terminal: `console`, `colour`, `progress`, `pager`, `editor`, `hints` and `help`.
 //! - Output formats: `members` (the member list) and `table`.
+//! - Automation: `repeatable` (`--if-needed`).
 
 pub mod application;
 pub mod backup;
@@ -68,6 +69,7 @@ pub mod reinit;
 pub mod reload;
 pub mod remote;
 pub mod remove;
+mod repeatable;
 pub mod requester;
 pub mod restart;
 pub mod restore;

@@ -2,10 +2,11 @@
 
 use super::cluster_operation::{follow, request};
 use super::console::{Outcome, Stop, Verdict};
+use super::repeatable::{Repeatable, report_unchanged};
 use super::session::{ClusterArguments, Connection, Session};
 use clap::{Args, Subcommand};
 use pgherd_api::requests::MemberChangeRequest;
-use pgherd_types::{Cluster, MemberAction, OperationKind, Result, bail};
+use pgherd_types::{Cluster, MemberAction, MemberName, OperationKind, RecordedState, Result, bail};
 use serde_json::json;
 
 #[derive(Subcommand)]
@@ -24,6 +25,8 @@ pub struct MemberArguments {
     /// Name of the member or witness.
     #[arg(value_name = "MEMBER")]
     name: String,
+    #[command(flatten)]
+    repeatable: Repeatable,
 }
 
 #[derive(Args)]
@@ -54,7 +57,7 @@ impl MemberCommand {
     }
 
     pub async fn run(&self, session: &Session<'_>) -> Outcome {
-        let (action, MemberArguments { name }, allow_degraded) = match self {
+        let (action, MemberArguments { name, repeatable }, allow_degraded) = match self {
             Self::Drain(it) => (MemberAction::Drain, &it.own.member, it.own.allow_degraded),
             Self::Undrain(it) => (MemberAction::Undrain, &it.own, false),
             Self::Remove(it) => (
@@ -65,35 +68,62 @@ impl MemberCommand {
         };
         let (scope, console) = (session.scope(None)?, session.console);
         let cluster = session.cluster(&scope).await?;
-        if action.drains() && cluster.is_led_by(&name.as_str().into()) {
-            super::leader_change::warn(session, &scope, &cluster, "switchover").await;
+        let member = MemberName::from(name.as_str());
+        let is_unchanged = repeatable.if_needed && is_applied(&cluster, &member, &action);
+        // Only the agents can tell a witness or a stopped member from a mistyped name.
+        let is_known =
+            cluster.members.contains_key(&member) || cluster.records.by_name.contains_key(&member);
+        if !(is_unchanged && is_known) {
+            if action.drains() && cluster.is_led_by(&member) {
+                super::leader_change::warn(session, &scope, &cluster, "switchover").await;
+            }
+            if matches!(self, Self::Remove(it) if !it.own.force)
+                && !console
+                    .confirm(&format!("Remove {name} from cluster {scope}?"))
+                    .await?
+            {
+                bail!("Aborted removal");
+            }
+            let body = MemberChangeRequest {
+                member: name.clone(),
+                action: action.as_str().to_owned(),
+                allow_degraded,
+                ..MemberChangeRequest::default()
+            };
+            change(session, &scope, &cluster, &body, |line| console.print(line)).await?;
         }
-        if matches!(self, Self::Remove(it) if !it.own.force)
-            && !console
-                .confirm(&format!("Remove {name} from cluster {scope}?"))
-                .await?
-        {
-            bail!("Aborted removal");
-        }
-        let body = MemberChangeRequest {
-            member: name.clone(),
-            action: action.as_str().to_owned(),
-            allow_degraded,
-            ..MemberChangeRequest::default()
-        };
-        change(session, &scope, &cluster, &body, |line| console.print(line)).await?;
         if action == MemberAction::Remove && session.own_store(&scope).is_some() {
             super::store::await_removal(session, name).await?;
         }
-        console.print(match self {
-            Self::Drain(_) => format!("Success: {name} is drained, and can be stopped"),
-            Self::Undrain(_) => format!("Success: {name} is no longer drained"),
-            Self::Remove(_) => {
-                format!("Success: {name} is removed; its data directory was left in place")
-            }
-        })?;
+        let state = match self {
+            Self::Drain(_) => "is drained, and can be stopped",
+            Self::Undrain(_) if is_unchanged => "is not drained",
+            Self::Undrain(_) => "is no longer drained",
+            Self::Remove(_) => "is removed; its data directory was left in place",
+        };
+        if is_unchanged {
+            return report_unchanged(console, format!("{name} {state}"));
+        }
+        console.print(format!("Success: {name} {state}"))?;
         Ok(Verdict::Done)
     }
+}
+
+/// Whether the member is in the state that the action leads to. Its record alone is no proof,
+/// because a change that is in progress or has failed may already have written it.
+fn is_applied(cluster: &Cluster, name: &MemberName, action: &MemberAction) -> bool {
+    let state = match action {
+        MemberAction::Drain => RecordedState::Drained,
+        MemberAction::Remove => RecordedState::Removed,
+        MemberAction::Undrain | MemberAction::Add { .. } => RecordedState::Active,
+    };
+    let last = cluster.operation.as_ref().and_then(|it| it.member_change());
+    let is_unfinished =
+        last.is_some_and(|it| it.member == *name && (!it.has_ended || it.error.is_some()));
+    let doc = cluster.doc_of(name);
+    cluster.records.state(name.as_str()) == state
+        && !is_unfinished
+        && doc.is_none_or(|it| it.tags.is_drained() == action.drains())
 }
 
 /// Requests the change, and waits for its end.

@@ -2,6 +2,7 @@
 
 use super::console::{Outcome, Stop, Verdict};
 use super::dynamic_config::{loop_wait_s, paused};
+use super::repeatable::{Repeatable, report_unchanged};
 use super::session::Session;
 use clap::Args;
 use pgherd_types::{Cluster, bail, err};
@@ -16,6 +17,8 @@ pub struct PauseArguments {
     /// Wait until every member has applied the change.
     #[arg(long)]
     wait: bool,
+    #[command(flatten)]
+    repeatable: Repeatable,
 }
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,31 +34,34 @@ pub async fn resume(session: &Session<'_>, arguments: &PauseArguments) -> Outcom
 async fn toggle(session: &Session<'_>, arguments: &PauseArguments, pause: bool) -> Outcome {
     let scope = session.scope(arguments.cluster.as_ref())?;
     let cluster = session.cluster(&scope).await?;
-    match (paused(&cluster), pause) {
-        (true, true) => bail!("Cluster is already paused"),
-        (false, false) => bail!("Cluster is not paused"),
-        _ => {}
-    }
-    let (action, done) = if pause {
-        ("pause", "paused")
+    let is_needed = paused(&cluster) != pause;
+    let (action, done, repeated) = if pause {
+        ("pause", "paused", "Cluster is already paused")
     } else {
-        ("resume", "resumed")
+        ("resume", "resumed", "Cluster is not paused")
     };
-    let value = if pause { json!(true) } else { Value::Null };
-    let response = session
-        .patch_config(&cluster, &json!({"pause": value}))
-        .await?;
-    if response.status != 200 {
-        session.console.print(format!(
-            "Failed: {action} cluster management, {}",
-            response.summary()
-        ))?;
-        return Ok(Verdict::Refused);
+    if is_needed {
+        let value = if pause { json!(true) } else { Value::Null };
+        let response = session
+            .patch_config(&cluster, &json!({"pause": value}))
+            .await?;
+        if response.status != 200 {
+            session.console.print(format!(
+                "Failed: {action} cluster management, {}",
+                response.summary()
+            ))?;
+            return Ok(Verdict::Refused);
+        }
+        if arguments.wait {
+            session.console.print(format!(
+                "'{action}' request sent, waiting until it is recognized by all nodes"
+            ))?;
+        }
+    } else if !arguments.repeatable.if_needed {
+        bail!("{repeated}");
     }
+    // Also without a request, because the previous command may have been interrupted.
     if arguments.wait {
-        session.console.print(format!(
-            "'{action}' request sent, waiting until it is recognized by all nodes"
-        ))?;
         session.console.set_unfinished(err!(
             "cluster management is {done}, which the members are still applying",
             hint = "see pgherd list {scope}"
@@ -69,6 +75,9 @@ async fn toggle(session: &Session<'_>, arguments: &PauseArguments, pause: bool) 
             ))?;
             return Ok(Verdict::Refused);
         }
+    }
+    if !is_needed {
+        return report_unchanged(session.console, format!("cluster management is {done}"));
     }
     session
         .console

@@ -8,6 +8,7 @@ mod status;
 
 use super::console::{Console, Outcome, Stop, Verdict};
 use super::progress::Progress;
+use super::repeatable::{Repeatable, report_unchanged};
 use super::session::{ClusterArguments, Connection, Session};
 use clap::{Args, Subcommand};
 use pgherd_managed_store::{Access, Agent, Agents, Command, RequestError, Response, Secret};
@@ -41,6 +42,8 @@ pub struct RemoveArguments {
     /// Name or ID of the member.
     #[arg(value_name = "MEMBER")]
     member: String,
+    #[command(flatten)]
+    repeatable: Repeatable,
 }
 
 impl StoreCommand {
@@ -201,6 +204,16 @@ impl Survey {
 
 async fn remove(store: &Store<'_>, arguments: &RemoveArguments) -> Outcome {
     let (survey, member) = (store.survey().await?, &arguments.member);
+    // Without a quorum, the list of members may be stale. A listed member that is absent has no ID.
+    let status = &survey.best().1.status;
+    let is_member = status.members.iter().any(|it| {
+        let id = it.id.as_ref();
+        id.is_some_and(|id| id == member || it.name == *member)
+    });
+    if arguments.repeatable.if_needed && status.quorum && !is_member {
+        let reason = format!("{member} is not a member of the store");
+        return report_unchanged(store.console, reason);
+    }
     let command = Command::Remove(member.clone());
     store.console.set_unfinished(err!(
         "{member} may have been removed from the store",

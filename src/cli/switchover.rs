@@ -4,10 +4,11 @@
 use super::console::{Outcome, Stop, Verdict};
 use super::dynamic_config::{paused, settings_of, sync_mode};
 use super::long_request;
+use super::repeatable::{Repeatable, report_unchanged};
 use super::schedule::{self, Moment};
 use super::session::{Session, deadline};
 use awc::http::Method;
-use clap::Args;
+use clap::{ArgGroup, Args};
 use jiff::tz::TimeZone;
 use pgherd_api::events::{EventList, PgBouncerPaused, PgBouncerResumed};
 use pgherd_api::requests::LeaderChangeRequest;
@@ -20,7 +21,20 @@ use pgherd_types::{
 use serde_json::json;
 use std::time::Duration;
 
+/// A command without a target moves the leader every time, and so cannot be repeated.
+fn repeatable_target() -> [ArgGroup; 2] {
+    [
+        ArgGroup::new("target")
+            .args(["candidate", "site"])
+            .multiple(true),
+        ArgGroup::new("repetition")
+            .arg("if_needed")
+            .requires("target"),
+    ]
+}
+
 #[derive(Args)]
+#[command(groups = repeatable_target())]
 pub struct SwitchoverArguments {
     /// Name of the cluster [default: the cluster of the configuration file].
     #[arg(value_name = "CLUSTER")]
@@ -36,17 +50,20 @@ pub struct SwitchoverArguments {
     site: Option<String>,
     /// Time of the switchover: `now`, or a timestamp such as 2026-11-22T04:00 (local time unless it
     /// has a time zone).
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "TIME", conflicts_with = "if_needed")]
     scheduled: Option<String>,
     /// Accept a candidate whose host lacks a library or has another collation version.
     #[arg(long)]
     allow_unfit: bool,
+    #[command(flatten)]
+    repeatable: Repeatable,
     /// Do not prompt for confirmation.
     #[arg(long)]
     force: bool,
 }
 
 #[derive(Args)]
+#[command(groups = repeatable_target())]
 pub struct FailoverArguments {
     /// Name of the cluster [default: the cluster of the configuration file].
     #[arg(value_name = "CLUSTER")]
@@ -61,6 +78,8 @@ pub struct FailoverArguments {
     /// causes split-brain.
     #[arg(long)]
     primary_is_down: bool,
+    #[command(flatten)]
+    repeatable: Repeatable,
     /// Do not prompt for confirmation.
     #[arg(long)]
     force: bool,
@@ -90,6 +109,11 @@ const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 pub async fn switchover(session: &Session<'_>, arguments: &SwitchoverArguments) -> Outcome {
     let mut plan = begin(session, arguments.cluster.as_ref(), "switchover").await?;
+    if arguments.repeatable.if_needed
+        && let Some(leader) = plan.leader_at(arguments.candidate.as_ref(), arguments.site.as_ref())
+    {
+        return report_unchanged(session.console, format!("{leader} is already the leader"));
+    }
     plan.choose_leader(arguments.leader.as_ref(), arguments.force)
         .await?;
     plan.choose_site(arguments.site.as_ref(), arguments.candidate.as_ref())?;
@@ -118,6 +142,11 @@ pub async fn switchover(session: &Session<'_>, arguments: &SwitchoverArguments) 
 
 pub async fn failover(session: &Session<'_>, arguments: &FailoverArguments) -> Outcome {
     let mut plan = begin(session, arguments.cluster.as_ref(), "failover").await?;
+    if arguments.repeatable.if_needed
+        && let Some(leader) = plan.leader_at(arguments.candidate.as_ref(), arguments.site.as_ref())
+    {
+        return report_unchanged(session.console, format!("{leader} is already the leader"));
+    }
     plan.choose_site(arguments.site.as_ref(), arguments.candidate.as_ref())?;
     plan.choose_candidate(arguments.candidate.as_ref(), arguments.force)
         .await?;
@@ -155,6 +184,17 @@ async fn begin<'a>(
 impl Plan<'_> {
     fn leader_name(&self) -> Option<&MemberName> {
         self.cluster.leader.as_ref().map(|leader| &leader.name)
+    }
+
+    /// The running leader, if it is the requested candidate or in the requested site.
+    fn leader_at(&self, candidate: Option<&String>, site: Option<&String>) -> Option<&MemberName> {
+        let leader = self.cluster.leader_member()?;
+        let is_target = match (candidate, site) {
+            (Some(name), None) => leader.name.as_str() == name,
+            (None, Some(site)) => leader.doc.site.as_ref() == Some(site),
+            _ => false,
+        };
+        (is_target && leader.doc.is_running()).then_some(&leader.name)
     }
 
     async fn choose_leader(&mut self, given: Option<&String>, force: bool) -> Result<(), Stop> {

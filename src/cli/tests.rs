@@ -7,5 +7,6 @@ mod conventions;
 mod failover;
 mod operators;
 mod reading;
+mod repeatable;
 mod stage;
 mod status;

@@ -72,7 +72,8 @@ fn a_lost_member_is_replaced_after_the_list_has_changed() {
         .try_run(0, &["store", "restart", "pg1"])
         .unwrap_err();
     assert!(refusal.contains("quorum"), "{refusal}");
-    assert!(cluster.try_run(0, &["store", "remove", "pg3"]).is_err());
+    let remove_if_needed = ["store", "remove", "pg3", "--if-needed"];
+    assert!(cluster.try_run(0, &remove_if_needed).is_err());
 
     let new = cluster.add_node();
     cluster.nodes[new].is_witness = true;
@@ -89,6 +90,8 @@ fn a_lost_member_is_replaced_after_the_list_has_changed() {
     cluster.run(0, &["store", "remove", "pg3"]);
     let store = cluster.nodes[new].await_voters(3);
     assert_eq!(store["members"][2]["name"], "pg4");
+    assert!(cluster.try_run(0, &["store", "remove", "pg3"]).is_err());
+    assert!(cluster.run(0, &remove_if_needed).starts_with("Not changed"));
 }
 
 #[test]
