@@ -1,0 +1,23 @@
+- name: Check the variables
+  ansible.builtin.assert:
+    that:
+      - pgherd_repository_url | length > 0
+      - pgherd_repository_key | length > 0
+      - ansible_facts.pkg_mgr in ['apt', 'dnf', 'dnf5']
+    fail_msg: Set pgherd_repository_url and pgherd_repository_key. The host must have apt or dnf.
+    quiet: true
+
+- name: Install the packages on Debian
+  ansible.builtin.import_tasks: apt.yml
+  when: ansible_facts.pkg_mgr == 'apt'
+
+- name: Install the packages on RHEL
+  ansible.builtin.import_tasks: dnf.yml
+  when: ansible_facts.pkg_mgr != 'apt'
+
+# Ansible logs the items of a loop, so they are only the names.
+- name: Set up each cluster
+  ansible.builtin.include_tasks: cluster.yml
+  loop: "{{ pgherd_clusters | list }}"
+  loop_control: {loop_var: pgherd_scope}
+  when: inventory_hostname in pgherd_machines
