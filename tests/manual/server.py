@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import shutil
 import signal
 import subprocess
 import threading
@@ -87,6 +88,19 @@ class Server:
             ip("-n", self._namespace, "address", "add", f"{self.address}/24", "dev", "eth0")
             ip("-n", self._namespace, "link", "set", "eth0", "up")
         self._boot(network_capabilities)
+
+    def power_off(self) -> None:
+        """No process shuts down, and no peer is notified. Writes that were not flushed survive."""
+        self._unplug()
+        self._running.close()
+
+    def power_on(self) -> None:
+        self._boot()
+
+    def reinstall(self) -> None:
+        """Boots a server that is off from an empty disk."""
+        shutil.rmtree(self._directory / "disk")
+        self.__enter__()
 
     def run(self, commands: str, typed: str = "") -> Result:
         """Runs commands in the server's shell, which keeps its state between calls. `typed` is their input."""
