@@ -11,6 +11,7 @@ permissions:
 env:
   GH_TOKEN: ${{ github.token }}
   GH_REPO: ${{ github.repository }}
+  REGISTRY: ${{ vars.REGISTRY }}
 
 defaults:
   run:
@@ -28,16 +29,16 @@ jobs:
       - name: Push the image
         run: |
           version=${GITHUB_REF_NAME#v}
-          printenv GH_TOKEN | podman login ghcr.io --username "$GITHUB_ACTOR" --password-stdin
+          printenv GH_TOKEN | podman login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin
           podman manifest create pgherd
           for archive in pgherd-*-image-*.tar; do
             podman manifest add pgherd "oci-archive:$archive"
           done
-          podman manifest push --all pgherd "docker://ghcr.io/${GITHUB_REPOSITORY,,}:$version"
+          podman manifest push --all pgherd "docker://$REGISTRY/${GITHUB_REPOSITORY,,}:$version"
       - name: Push the chart
         run: |
-          printenv GH_TOKEN | helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin
-          helm push pgherd-*.tgz "oci://ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts"
+          printenv GH_TOKEN | helm registry login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin
+          helm push pgherd-*.tgz "oci://$REGISTRY/${GITHUB_REPOSITORY_OWNER,,}/charts"
 
   repositories:
     if: ${{ !github.event.release.prerelease }}

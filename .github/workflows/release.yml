@@ -18,6 +18,7 @@ jobs:
       options: --init --privileged --cgroupns=host --tmpfs /dev/shm:rw,exec,size=8g
     env:
       PGHERD_TEST_UPGRADE: "yes"
+      REGISTRY: ${{ vars.REGISTRY }}
       ARM64_BINARY: target/portable/aarch64-unknown-linux-gnu/dist/pgherd
     steps:
       - uses: actions/checkout@v4
@@ -26,8 +27,9 @@ jobs:
           # The gate builds the previous release.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - name: Check that the tag matches the version
+      - name: Check the registry, and that the tag matches the version
         run: |
+          : "${REGISTRY:?this variable of the repository is not set; see CONTRIBUTING.md}"
           version=$(sh scripts/version "$GITHUB_REF_NAME")
           echo "RELEASE_DIR=target/packages/$version" >>"$GITHUB_ENV"
       - run: rustup component add clippy rustfmt
@@ -48,8 +50,8 @@ jobs:
         run: |
           version=${GITHUB_REF_NAME#v}
           cp -r config/helm "$RUNNER_TEMP/chart"
-          sed -i "s|^image: \"\"\$|image: ghcr.io/${GITHUB_REPOSITORY,,}:$version|" "$RUNNER_TEMP/chart/values.yaml"
-          grep '^image: ghcr' "$RUNNER_TEMP/chart/values.yaml"
+          sed -i "s|^image: \"\"\$|image: $REGISTRY/${GITHUB_REPOSITORY,,}:$version|" "$RUNNER_TEMP/chart/values.yaml"
+          grep "^image: $REGISTRY/" "$RUNNER_TEMP/chart/values.yaml"
           "$(sh scripts/fetch-store helm)" package "$RUNNER_TEMP/chart" --version "$version" --app-version "$version" --destination "$RELEASE_DIR"
           cd "$RELEASE_DIR"
           sha256sum "pgherd-$version.tgz" >>SHA256SUMS
