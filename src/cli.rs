@@ -16,8 +16,8 @@
 //!
 //! The other modules are shared:
 //!
-//! - Reaching the cluster: `session`, `config_file`, `host_clusters` (files by name), `dcs_url`,
-//!   `remote` (`--url`), `long_request` and `requester`.
+//! - Reaching the cluster: `session`, `config_file`, `host_files`, `host_clusters` (files by name),
+//!   `dcs_url`, `remote` (`--url`), `long_request` and `requester`.
 //! - Choosing members: `selection`, `diagnosed_members` and `leader_change` (warnings).
 //! - Values: `dynamic_config`, `config_change`, `schedule` (timestamps), `application` and `drivers`
 //!   (connection strings), and `installed_postgres`.
@@ -52,6 +52,7 @@ pub mod help;
 mod hints;
 pub mod history;
 pub mod host_clusters;
+mod host_files;
 pub mod init;
 pub mod installed_postgres;
 mod leader_change;
@@ -96,8 +97,9 @@ use clap::error::ErrorKind;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use client::{Call, ClientCommand};
 use colour::{Colour, Palette};
-use config_file::{Found, NodeArguments};
+use config_file::NodeArguments;
 use console::Console;
+use host_files::Found;
 use pgherd_agent::logging::journal;
 use pgherd_api::python_json;
 use pgherd_node_config::log::levels::Level;

@@ -43,7 +43,7 @@ pub async fn list(session: &Session<'_>, arguments: &ConfigHistoryArguments) -> 
 /// Records the configuration in the DCS, with this user as its author if it is `written`. The first
 /// attempt can conflict with the leader's, and after a failure the leader records it later.
 pub async fn record(session: &Session<'_>, scope: &str, written: Option<&str>) {
-    let author = super::requester::name(&session.variables);
+    let author = super::session::requester(&session.variables);
     for _ in 0..2 {
         let (Ok(cluster), Ok(dcs)) = (session.read_cluster(scope).await, session.dcs(scope).await)
         else {

@@ -2,7 +2,7 @@
 //! DCS is down, so they fall back to the agent that the configuration file belongs to.
 
 use super::console::Stop;
-use super::remote::Remote;
+use super::remote::{Remote, member_at};
 use super::selection::named_or_leader_first;
 use super::session::Session;
 use awc::http::Method;
@@ -10,7 +10,7 @@ use pgherd_api::cluster::ClusterStatus;
 use pgherd_api::status::Status;
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request, Response};
 use pgherd_node_config::LocalAgent;
-use pgherd_types::{Member, MemberDoc, MemberName, bail, err};
+use pgherd_types::{Member, bail, err};
 
 /// The named member or, without a name, the members to try in turn, with Patroni's last.
 pub async fn find(
@@ -75,7 +75,7 @@ pub fn refuse_patroni(member: &Member, response: &Response, lack: &str) -> Resul
 pub fn local_member(agent: &LocalAgent) -> Member {
     // If the file is unreadable, the certificate is verified against the CA instead.
     let fingerprint = |file| pgherd_tls::fingerprint_of(file).ok();
-    let mut local = member(agent.name.clone(), &agent.api_url);
+    let mut local = member_at(agent.name.clone(), &agent.api_url);
     let certificate = agent.certificate.as_deref();
     local.doc.certificates = certificate.and_then(fingerprint).into_iter().collect();
     local
@@ -89,7 +89,7 @@ pub fn configured(session: &Session<'_>, scope: &str) -> Vec<Member> {
         for agent in &store.access.members {
             if members.iter().all(|it| it.name.as_str() != agent.name) {
                 let url = format!("{}/patroni", store.access.rest_url(agent));
-                members.push(member(agent.name.as_str().into(), &url));
+                members.push(member_at(agent.name.as_str().into(), &url));
             }
         }
     }
@@ -107,24 +107,12 @@ async fn known_to(session: &Session<'_>, local: &Member, name: &str) -> Result<M
     let mut members = document.members.iter();
     let found = members.find(|member| member.name.as_deref() == Some(name));
     match found.and_then(|member| member.api_url.as_deref()) {
-        Some(api_url) => Ok(member(name.into(), api_url)),
+        Some(api_url) => Ok(member_at(name.into(), api_url)),
         None => Err(err!(
             "{failure}: {} knows no such member",
             local.name,
             hint = "run the command on the host of {name}"
         )
         .into()),
-    }
-}
-
-pub fn member(name: MemberName, api_url: &str) -> Member {
-    let doc = MemberDoc {
-        api_url: Some(api_url.to_owned()),
-        ..MemberDoc::default()
-    };
-    Member {
-        name,
-        lease: None,
-        doc,
     }
 }

@@ -1,6 +1,6 @@
 //! The clusters of this host, and their configuration files by name.
 
-use super::config_file::{self, Found, OF_AGENT};
+use super::host_files::{self, Found, OF_AGENT};
 use crate::host_agents::{DIRECTORY, is_same_path};
 use pgherd_api_client::printable;
 use pgherd_types::{Result, bail};
@@ -49,15 +49,15 @@ fn named_file(name: &str) -> PathBuf {
 
 /// The running and the stopped clusters, ordered by name. A name occurs twice if it is ambiguous.
 pub fn list() -> Vec<HostCluster> {
-    let agents = config_file::of_agents();
-    let mut files = config_file::yaml_files(Path::new(DIRECTORY));
+    let agents = host_files::of_agents();
+    let mut files = host_files::yaml_files(Path::new(DIRECTORY));
     // The files of a configuration directory are parts of one configuration.
     let has_agent = |file: &Path| {
         let mut used = agents.iter().map(|(it, _)| &it.file);
         used.any(|it| is_same_path(it, file) || is_same_path(it, Path::new(DIRECTORY)))
     };
     files.retain(|it| it.extension().is_some_and(|it| it == "yml"));
-    files.retain(|it| !has_agent(it) && !config_file::is_sample(it));
+    files.retain(|it| !has_agent(it) && !host_files::is_sample(it));
     let stopped = files.into_iter().map(|it| (it.into(), false));
     let all = agents.into_iter().map(|(it, _)| (it, true)).chain(stopped);
     let mut all = Vec::from_iter(all.filter_map(|(it, is_used)| HostCluster::new(it, is_used)));
@@ -85,7 +85,7 @@ pub fn find(name: &str) -> Result<Option<HostCluster>> {
 /// name of a cluster.
 pub fn resolve(given: PathBuf) -> Result<Found> {
     let exists = match given.is_dir() {
-        true => !config_file::yaml_files(&given).is_empty(),
+        true => !host_files::yaml_files(&given).is_empty(),
         false => given.exists(),
     };
     let Some(name) = given.to_str().filter(|it| !exists && !it.contains('/')) else {

@@ -3,7 +3,7 @@
 //!
 //! - A new cluster: `cluster`, `plan`, `replication`, `access`, `backups`, `passwords`,
 //!   `standby_plan`.
-//! - One of its machines: `machine`, `host`, `ports`, `resources`, `memory`, `tuning`,
+//! - One of its machines: `machine`, `host`, `ports`, `listener`, `resources`, `memory`, `tuning`,
 //!   `service_user`, `template`, `repetition`.
 //! - Joining: `join_token`, `token`, `invitation`, `source_cluster`.
 //! - An existing server: `running_server`, `adoption`.
@@ -15,6 +15,7 @@ mod cluster;
 mod host;
 mod invitation;
 pub mod join_token;
+mod listener;
 mod machine;
 mod memory;
 mod passwords;

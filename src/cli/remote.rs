@@ -4,7 +4,6 @@
 mod state;
 
 use super::console::Stop;
-use super::diagnosed_members::member;
 use super::members::Note;
 use awc::http::{Method, Uri};
 use futures_util::future::join4;
@@ -12,7 +11,7 @@ use pgherd_api::cluster::ClusterStatus;
 use pgherd_api::status::Status;
 use pgherd_api::summary::Summary;
 use pgherd_api_client::{Request, Response, Rest, printable};
-use pgherd_types::{Cluster, Error, Member, MemberName, Result, bail, err};
+use pgherd_types::{Cluster, Error, Member, MemberDoc, MemberName, Result, bail, err};
 use serde_json::Value;
 use std::cell::RefCell;
 use std::time::Duration;
@@ -78,7 +77,7 @@ impl Remote {
 
     /// The member, at the URL instead of its advertised address.
     pub fn member(&self) -> Member {
-        member(self.name.clone(), &self.url)
+        member_at(self.name.clone(), &self.url)
     }
 
     pub fn require_scope(&self, scope: &str) -> Result<()> {
@@ -146,6 +145,19 @@ impl Remote {
     }
 }
 
+/// A member of which only the address is known.
+pub fn member_at(name: MemberName, api_url: &str) -> Member {
+    let doc = MemberDoc {
+        api_url: Some(api_url.to_owned()),
+        ..MemberDoc::default()
+    };
+    Member {
+        name,
+        lease: None,
+        doc,
+    }
+}
+
 fn has_lost_dcs(status: &Status) -> bool {
     let extension = status.pgherd.get();
     extension.is_some_and(|it| it.timing.dcs_lost_ms.is_present())
@@ -169,7 +181,7 @@ async fn status(rest: &Rest, url: &str) -> Result<Status> {
 
 /// The request names no member, so any member at the URL responds.
 async fn get(rest: &Rest, url: &str, path: &str) -> Result<Response> {
-    let any = member(MemberName::default(), url);
+    let any = member_at(MemberName::default(), url);
     let response = Box::pin(rest.call(&any, Request::new(Method::GET, path, TIMEOUT)));
     response.await.map_err(|error| {
         let error = Error::from(error);

@@ -1,23 +1,15 @@
-//! Identifies the user of a command to the members, which record who has changed the cluster.
+//! Reports a change that a command has written to the DCS, so that the members record its requester.
 
 use super::session::Session;
 use awc::http::Method;
 use futures_util::future::join_all;
 use pgherd_api_client::Request;
-use pgherd_messages::cluster_requests::{DirectWrite, printable_author};
+use pgherd_messages::cluster_requests::DirectWrite;
 use pgherd_types::{Cluster, err};
 use serde_json::json;
-use std::collections::HashMap;
 use std::time::Duration;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// `user@host`. With sudo, the user is the one who has invoked sudo.
-pub fn name(variables: &HashMap<String, String>) -> String {
-    let user = variables.get("SUDO_USER").cloned();
-    let user = user.unwrap_or_else(pgherd_postgres::os_user);
-    printable_author(&format!("{user}@{}", super::init::host_name()))
-}
 
 /// Has the members record a change that has bypassed the REST API.
 pub async fn report(session: &Session<'_>, cluster: &Cluster, write: DirectWrite) {

@@ -1,8 +1,9 @@
 //! State shared by all cluster commands: the configuration, the DCS client and the REST client.
 
 use super::colour::Colour;
-use super::config_file::{Found, Search};
+use super::config_file::Search;
 use super::console::{Console, Outcome, Stop, Verdict};
+use super::host_files::{self, Found};
 use super::remote::{self, Remote};
 use super::table::Table;
 use super::{config_file, dcs_url, host_clusters, members};
@@ -10,6 +11,7 @@ use awc::http::Method;
 use clap::Args;
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request, RequestError, Response, Rest};
 use pgherd_dcs::{Backend, Dcs, DcsOptions};
+use pgherd_messages::cluster_requests::printable_author;
 use pgherd_node_config::store::Store;
 use pgherd_node_config::{ClientSettings, NodeSettings, Source};
 use pgherd_tls::{ClientFiles, Unnamed};
@@ -188,7 +190,7 @@ impl<'a> Session<'a> {
         if connection.insecure {
             ctl.tls.get_or_insert_default().insecure = true;
         }
-        let rest = ctl.client().with_user(&super::requester::name(&variables));
+        let rest = ctl.client().with_user(&requester(&variables));
         Ok(Self {
             console,
             variables,
@@ -565,6 +567,13 @@ impl<'a> Session<'a> {
     }
 }
 
+/// `user@host`. With sudo, the user is the one who has invoked sudo.
+pub fn requester(variables: &HashMap<String, String>) -> String {
+    let user = variables.get("SUDO_USER").cloned();
+    let user = user.unwrap_or_else(pgherd_postgres::os_user);
+    printable_author(&format!("{user}@{}", super::init::host_name()))
+}
+
 fn exists(cluster: &Cluster) -> bool {
     cluster.initialize.is_some()
         || cluster.config.is_some()
@@ -584,10 +593,7 @@ fn require_readable(file: &Path, called_as: CalledAs) -> Result<(), Stop> {
     };
     let name = file.display();
     Err(Stop::Error(match called_as {
-        CalledAs::Pgherd => err!(
-            "configuration file {name} {}",
-            config_file::describe(&error)
-        ),
+        CalledAs::Pgherd => err!("configuration file {name} {}", host_files::describe(&error)),
         CalledAs::Patronictl => err!(
             "Provided config file {name} not existing or no read rights. Check the -c/--config-file parameter"
         ),

@@ -132,7 +132,7 @@ impl<'a> Store<'a> {
             console: session.console,
             access,
             agents: Agents::open(access, &scope)?
-                .with_user(super::requester::name(&session.variables)),
+                .with_user(super::session::requester(&session.variables)),
         })
     }
 

@@ -1,11 +1,10 @@
 //! The place of a cluster among the others of this machine. Each has a file in the same directory.
 //! `pgherd.yml` has the usual service and paths; those of any other include the cluster's name.
 
+use super::listener::Listener;
 use super::memory;
-use super::ports::Listener;
-use super::service_user::is_sample;
 use super::tuning::Tuning;
-use crate::cli::config_file::OF_AGENT;
+use crate::cli::host_files::{OF_AGENT, is_sample};
 use crate::host_agents::{instance_of, own_service};
 use pgherd_types::{Result, bail, err};
 use serde_json::Value;

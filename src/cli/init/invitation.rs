@@ -2,8 +2,8 @@
 //! a member, and so includes what was changed since `init`, such as a password or the CA.
 
 use super::host::Host;
+use super::listener::Listener;
 use super::machine::Machine;
-use super::ports::Listener;
 use super::resources::{Resources, has_debian_layout};
 use super::tuning::Tuning;
 use crate::cli::config_change::apply;

@@ -1,6 +1,6 @@
 //! The name and address of one machine of a cluster.
 
-use super::ports::Listener;
+use super::listener::Listener;
 use pgherd_node_config::address::{host_port, is_wildcard};
 use pgherd_types::{HostPort, Result, err};
 use serde::{Deserialize, Serialize};

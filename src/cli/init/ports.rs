@@ -1,9 +1,9 @@
 //! The ports of one machine.
 
 use super::host::Host;
+use super::listener::Listener;
 use super::machine::Machine;
 use clap::Args;
-use pgherd_managed_store::DEFAULT_PORT as STORE_PORT;
 use pgherd_types::{Result, bail, err};
 use serde_json::Value;
 use std::io::{self, ErrorKind};
@@ -35,7 +35,7 @@ impl Ports {
         match Listener::Postgres.port_in(&host.existing) {
             Some(port) => port,
             None if is_adopted || host.user_of(usual).is_none() => usual,
-            None => Listener::Postgres.first_free(usual, host, &[]),
+            None => first_free(Listener::Postgres, usual, host, &[]),
         }
     }
 
@@ -49,7 +49,12 @@ impl Ports {
         let chosen = || Some(listed.find(|it| it.name == usual.name)?.rest_port);
         let port = self.rest_port.or_else(chosen).unwrap_or_else(|| {
             let taken = Vec::from_iter(self.port);
-            Listener::RestApi.first_free(Listener::RestApi.default_port(), host, &taken)
+            first_free(
+                Listener::RestApi,
+                Listener::RestApi.default_port(),
+                host,
+                &taken,
+            )
         });
         Machine::parse_with_port(entry, port)
     }
@@ -58,76 +63,39 @@ impl Ports {
     pub fn of_store(&self, in_token: Option<u16>, host: &Host, taken: &[u16]) -> u16 {
         let preferred = in_token.unwrap_or(Listener::Store.default_port());
         (self.store_port.or(Listener::Store.port_in(&host.existing)))
-            .unwrap_or_else(|| Listener::Store.first_free(preferred, host, taken))
+            .unwrap_or_else(|| first_free(Listener::Store, preferred, host, taken))
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Listener {
-    Postgres,
-    RestApi,
-    Store,
+/// The first usable port from `preferred` on, other than those in `taken`.
+fn first_free(listener: Listener, preferred: u16, host: &Host, taken: &[u16]) -> u16 {
+    let is_free =
+        |port| !taken.contains(&port) && host.user_of(port).is_none() && bind(port).is_ok();
+    let mut candidates = preferred..u16::MAX;
+    (candidates.find(|it| listener.ports(*it).all(is_free))).unwrap_or(preferred)
 }
 
-impl Listener {
-    pub const ALL: [Self; 3] = [Self::Postgres, Self::RestApi, Self::Store];
-
-    pub const fn default_port(self) -> u16 {
-        match self {
-            Self::Postgres => 5432,
-            Self::RestApi => 8008,
-            Self::Store => STORE_PORT,
-        }
-    }
-
-    /// The port in a configuration; `None` if it has no such listener.
-    pub fn port_in(self, tree: &Value) -> Option<u16> {
-        let (section, key) = match self {
-            Self::Postgres => ("postgresql", "listen"),
-            Self::RestApi => ("restapi", "listen"),
-            Self::Store => ("store", "port"),
-        };
-        let value = &tree.get(section)?[key];
-        let text = value.as_str().map_or(value.to_string(), str::to_owned);
-        let port = text.rsplit(':').next().and_then(|it| it.parse().ok());
-        Some(port.unwrap_or(self.default_port()))
-    }
-
-    /// Every port that the listener uses if it is configured with this one.
-    pub fn ports(self, port: u16) -> impl Iterator<Item = u16> {
-        port..=port.saturating_add(u16::from(self == Self::Store))
-    }
-
-    /// The first usable port from `preferred` on, other than those in `taken`.
-    fn first_free(self, preferred: u16, host: &Host, taken: &[u16]) -> u16 {
-        let is_free =
-            |port| !taken.contains(&port) && host.user_of(port).is_none() && bind(port).is_ok();
-        let mut candidates = preferred..u16::MAX;
-        (candidates.find(|it| self.ports(*it).all(is_free))).unwrap_or(preferred)
-    }
-
-    fn require_free(self, port: u16, host: &Host) -> Result<()> {
-        let hint = match self {
-            Self::Postgres => "choose another port with --port",
-            Self::Store => "choose another port with --store-port",
-            Self::RestApi => {
-                "the other machines must know this port, so choose another one where the join token \
+fn require_port(listener: Listener, port: u16, host: &Host) -> Result<()> {
+    let hint = match listener {
+        Listener::Postgres => "choose another port with --port",
+        Listener::Store => "choose another port with --store-port",
+        Listener::RestApi => {
+            "the other machines must know this port, so choose another one where the join token \
                  is created, as NAME=HOST:PORT or with --rest-port"
-            }
-        };
-        if let Some(other) = host.user_of(port) {
-            bail!("port {port} belongs to {other}", hint = "{hint}");
         }
-        bind(port).map_err(|e| match (e.kind(), self) {
-            (ErrorKind::AddrInUse, Self::Postgres) => err!(
-                "port {port} is in use, probably by the distribution's own PostgreSQL instance",
-                hint = "if that instance is not needed, run sudo systemctl disable --now postgresql; \
-                        otherwise {hint}"
-            ),
-            (ErrorKind::AddrInUse, _) => err!("port {port} is in use", hint = "{hint}"),
-            _ => err!("could not listen on port {port}", source = e),
-        })
+    };
+    if let Some(other) = host.user_of(port) {
+        bail!("port {port} belongs to {other}", hint = "{hint}");
     }
+    bind(port).map_err(|e| match (e.kind(), listener) {
+        (ErrorKind::AddrInUse, Listener::Postgres) => err!(
+            "port {port} is in use, probably by the distribution's own PostgreSQL instance",
+            hint = "if that instance is not needed, run sudo systemctl disable --now postgresql; \
+                        otherwise {hint}"
+        ),
+        (ErrorKind::AddrInUse, _) => err!("port {port} is in use", hint = "{hint}"),
+        _ => err!("could not listen on port {port}", source = e),
+    })
 }
 
 /// Checks the ports of a new configuration. An adopted server already listens on its port.
@@ -144,7 +112,7 @@ pub fn require_free(tree: &Value, host: &Host, is_adopted: bool) -> Result<()> {
             }
             own.push(port);
             if !(is_adopted && listener == Listener::Postgres) {
-                listener.require_free(port, host)?;
+                require_port(listener, port, host)?;
             }
         }
     }

@@ -4,7 +4,7 @@ use super::{Format, StatusArguments, exit_code, headline, label, plain, summary,
 use crate::cli::console::{Console, Outcome, Stop, Verdict};
 use crate::cli::host_clusters::{self, HostCluster};
 use crate::cli::session::{CalledAs, Connection, Session};
-use crate::cli::{config_file, hints};
+use crate::cli::{hints, host_files};
 use crate::host_agents::DIRECTORY;
 use futures_util::future::join_all;
 use pgherd_api::summary::Level;
@@ -36,7 +36,7 @@ pub async fn status(
     {
         let cause = err!(
             "{DIRECTORY} {}",
-            config_file::describe(&error),
+            host_files::describe(&error),
             hint = "run the command as the agent's user, as in `sudo -u postgres pgherd`"
         );
         rows.push(unknown(DIRECTORY, &cause));
