@@ -2,8 +2,7 @@
 //! secret, so some clients get the documents with masked values.
 
 use crate::operations::body;
-use crate::response::Response;
-use crate::routes::never_read;
+use crate::response::{Response, never_read};
 use actix_web::http::StatusCode;
 use pgherd_dynamic_config::history::History;
 use pgherd_dynamic_config::redaction::{MASK, Redaction};

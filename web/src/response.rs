@@ -6,7 +6,7 @@ use actix_web::{HttpRequest, HttpResponse};
 use pgherd_api::operations::TextResponse;
 use pgherd_api::python_json;
 use pgherd_messages::cluster_requests::Reply;
-use pgherd_types::err;
+use pgherd_types::{NodeStatus, err};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -175,6 +175,13 @@ fn wants_json(request: &HttpRequest) -> bool {
 
 fn status(code: u16) -> StatusCode {
     StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+}
+
+pub(crate) fn never_read(status: &NodeStatus) -> Response {
+    Response::error(
+        StatusCode::SERVICE_UNAVAILABLE,
+        format!("the cluster has not been read from {} yet", status.store),
+    )
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use crate::operations::{self, Operation, State};
 use crate::query::Parameters;
 use crate::reading::{Reading, first_segment};
 use crate::requests::ask;
-use crate::response::Response;
+use crate::response::{Response, never_read};
 use crate::{
     addressee, backup, cluster_operation, config, events, explain, metrics, openapi, page,
     plain_http, probes, status, store, summary, targets, upgrade_bundle,
@@ -146,13 +146,6 @@ fn bare(verdict: Verdict) -> Response {
     }
 }
 
-pub(crate) fn never_read(status: &NodeStatus) -> Response {
-    Response::error(
-        StatusCode::SERVICE_UNAVAILABLE,
-        format!("the cluster has not been read from {} yet", status.store),
-    )
-}
-
 fn metrics(state: &State) -> Response {
     let certificate_expiry = state.tls.load().as_ref().and_then(|tls| tls.valid_until);
     match metrics::text(
@@ -264,7 +257,15 @@ async fn respond(request: &HttpRequest, payload: web::Payload, state: &State) ->
             let secrets = operations::secrets_in_history(request, state).await;
             config::history(&state.status.load(), secrets)
         }
-        Some(Reading::Targets) => targets::response(state),
+        Some(Reading::Targets) => {
+            let managed = store::of(&state.requests).ok();
+            targets::response(
+                &state.status.load(),
+                &state.seen_members,
+                &state.feed,
+                managed,
+            )
+        }
         Some(Reading::Metrics) => metrics(state),
         Some(Reading::Explain) => {
             let status = state.status.load_full();

@@ -5,16 +5,13 @@
 //! the members that this agent has seen. Prometheus merges the lists of several members only where
 //! their labels are equal, so everything but the scheme is a `__meta_` label.
 
-use crate::operations::State;
-use crate::response::Response;
-use crate::routes::never_read;
-use crate::store;
+use crate::response::{Response, never_read};
 use actix_web::http::{StatusCode, Uri};
 use parking_lot::Mutex;
 use pgherd_api::events::CloudEvent;
 use pgherd_messages::events::{EVENTS_KEPT, EventFeed};
-use pgherd_messages::store_manager::Role;
-use pgherd_types::{Cluster, MemberName, err};
+use pgherd_messages::store_manager::{ManagedStore, Role};
+use pgherd_types::{Cluster, MemberName, NodeStatus, err};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -63,13 +60,16 @@ fn is_removed(cluster: &Cluster, name: &MemberName) -> bool {
 }
 
 /// Prometheus keeps its targets after an error, but would drop them all for an empty list.
-pub(crate) fn response(state: &State) -> Response {
-    let status = state.status.load();
+pub(crate) fn response(
+    status: &NodeStatus,
+    seen: &SeenMembers,
+    feed: &EventFeed,
+    managed: Option<&ManagedStore>,
+) -> Response {
     let Some(cluster) = status.cluster() else {
-        return never_read(&status);
+        return never_read(status);
     };
-    let seen = state.seen_members.update(cluster, &state.feed);
-    let managed = store::of(&state.requests).ok();
+    let seen = seen.update(cluster, feed);
     let agents = managed.map(|it| (it.agent_urls)()).unwrap_or_default();
     let voters = managed.map(|it| (it.status)().members).unwrap_or_default();
     let group = |(name, url): (MemberName, String)| {
