@@ -3,8 +3,8 @@
 //!
 //! - A new cluster: `cluster`, `plan`, `replication`, `access`, `backups`, `passwords`,
 //!   `standby_plan`.
-//! - One of its machines: `machine`, `host`, `ports`, `listener`, `resources`, `memory`, `tuning`,
-//!   `service_user`, `template`, `repetition`.
+//! - One of its machines: `machine`, `host`, `ports`, `listener`, `exclusive`, `resources`,
+//!   `memory`, `tuning`, `service_user`, `template`, `repetition`.
 //! - Joining: `join_token`, `token`, `invitation`, `source_cluster`.
 //! - An existing server: `running_server`, `adoption`.
 
@@ -12,6 +12,7 @@ mod access;
 mod adoption;
 mod backups;
 mod cluster;
+mod exclusive;
 mod host;
 mod invitation;
 pub mod join_token;

@@ -374,6 +374,9 @@ fn the_ports_and_paths_of_another_cluster_or_server_are_refused() {
         "",
     )
     .unwrap();
+    let foreign = directory.path().join("foreign");
+    fs::create_dir(&foreign).unwrap();
+    fs::write(foreign.join("PG_VERSION"), "15").unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (occupied, free) = (listener.local_addr().unwrap().port(), lasting_port());
     for (options, cause) in [
@@ -389,6 +392,14 @@ fn the_ports_and_paths_of_another_cluster_or_server_are_refused() {
         (
             format!("--port {free} --data-dir {data}"),
             "belongs to cluster a",
+        ),
+        (
+            format!("--port {free} --data-dir {data}/b"),
+            "belongs to cluster a",
+        ),
+        (
+            format!("--port {free} --data-dir {}/b", foreign.display()),
+            "inside the data directory",
         ),
         (format!("--port {free} --rest-port {occupied}"), "is in use"),
         (

@@ -158,7 +158,7 @@ impl Generated {
         is_adopted: bool,
     ) -> Result<()> {
         let (file, tree) = (&host.file, yaml_text::read("the template", &self.text)?);
-        host.require_own_paths(&tree)?;
+        host.require_exclusive(&tree)?;
         ports::require_free(&tree, host, is_adopted)?;
         wire::check_mounts(&self.directories)?;
         user.create_home()?;
@@ -526,7 +526,7 @@ fn database_text(
         return Ok(text);
     }
     let data_dir = settings.postgresql.data_dir;
-    host.require_own_paths(&yaml_text::read("the template", &text)?)?;
+    host.require_exclusive(&yaml_text::read("the template", &text)?)?;
     if !arguments.join && data_dir.join("PG_VERSION").exists() {
         bail!(
             "{} already contains a database, which would reject the new passwords",

@@ -1,6 +1,7 @@
 //! The place of a cluster among the others of this machine. Each has a file in the same directory.
 //! `pgherd.yml` has the usual service and paths; those of any other include the cluster's name.
 
+use super::exclusive;
 use super::listener::Listener;
 use super::memory;
 use super::tuning::Tuning;
@@ -10,17 +11,6 @@ use pgherd_types::{Result, bail, err};
 use serde_json::Value;
 use std::fmt;
 use std::path::{Path, PathBuf};
-
-/// The keys of the paths that two clusters cannot share, and the remedy for a conflict.
-const EXCLUSIVE_PATHS: [(&str, &str, &str); 3] = [
-    ("postgresql", "data_dir", "choose another --data-dir"),
-    ("store", "data_dir", "choose another --store-dir"),
-    (
-        "postgresql",
-        "state_dir",
-        "change postgresql.state_dir in that file",
-    ),
-];
 
 pub struct Host {
     pub file: PathBuf,
@@ -114,18 +104,9 @@ impl Host {
         self.others.iter().find(has_port)
     }
 
-    pub fn require_own_paths(&self, tree: &Value) -> Result<()> {
-        for (section, key, hint) in EXCLUSIVE_PATHS {
-            let Some(path) = tree[section][key].as_str().map(Path::new) else {
-                continue;
-            };
-            let is_user =
-                |it: &&OtherCluster| it.tree[section][key].as_str().map(Path::new) == Some(path);
-            if let Some(other) = self.others.iter().find(is_user) {
-                bail!("{} belongs to {other}", path.display(), hint = "{hint}");
-            }
-        }
-        Ok(())
+    /// Fails if a new configuration shares a directory or an address with another cluster.
+    pub fn require_exclusive(&self, tree: &Value) -> Result<()> {
+        (self.others.iter()).try_for_each(|it| exclusive::require(tree, &it.tree, it))
     }
 
     fn databases(&self) -> impl Iterator<Item = &OtherCluster> {

@@ -94,6 +94,17 @@ impl Resources {
                 hint = "choose another --store-dir"
             );
         }
+        // The other server need not be one of pgherd's.
+        if let Some(outer) =
+            (data_dir.ancestors().skip(1)).find(|it| it.join("PG_VERSION").exists())
+        {
+            bail!(
+                "{} is inside the data directory {}, whose restore would overwrite it",
+                data_dir.display(),
+                outer.display(),
+                hint = "choose a separate directory with --data-dir"
+            );
+        }
         if has_files(&data_dir) && !data_dir.join("PG_VERSION").exists() {
             bail!(
                 "the data directory {} is not empty",
