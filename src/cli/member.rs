@@ -2,11 +2,16 @@
 
 use super::cluster_operation::{follow, request};
 use super::console::{Outcome, Stop, Verdict};
+use super::host_clusters;
 use super::repeatable::{Repeatable, report_unchanged};
 use super::session::{ClusterArguments, Connection, Session};
+use crate::host_agents::DIRECTORY;
 use clap::{Args, Subcommand};
 use pgherd_api::requests::MemberChangeRequest;
-use pgherd_types::{Cluster, MemberAction, MemberName, OperationKind, RecordedState, Result, bail};
+use pgherd_api_client::printable;
+use pgherd_types::{
+    Cluster, MemberAction, MemberName, OperationKind, RecordedState, Result, bail, err,
+};
 use serde_json::json;
 
 #[derive(Subcommand)]
@@ -95,18 +100,36 @@ impl MemberCommand {
         if action == MemberAction::Remove && session.own_store(&scope).is_some() {
             super::store::await_removal(session, name).await?;
         }
+        let others = other_clusters(&scope).filter(|_| action.drains());
         let state = match self {
-            Self::Drain(_) => "is drained, and can be stopped",
-            Self::Undrain(_) if is_unchanged => "is not drained",
-            Self::Undrain(_) => "is no longer drained",
-            Self::Remove(_) => "is removed; its data directory was left in place",
+            Self::Drain(_) if others.is_some() => format!("is drained in cluster {scope}"),
+            Self::Drain(_) => format!("is drained in cluster {scope}, and can be stopped"),
+            Self::Undrain(_) if is_unchanged => format!("is not drained in cluster {scope}"),
+            Self::Undrain(_) => format!("is no longer drained in cluster {scope}"),
+            Self::Remove(_) => {
+                format!("is removed from cluster {scope}; its data directory was left in place")
+            }
         };
+        if let Some(others) = others {
+            console.warn(err!(
+                "this host also has other clusters ({others}), which the command does not affect",
+                hint = "before you stop a machine, repeat it with -c for each of its clusters"
+            ));
+        }
         if is_unchanged {
             return report_unchanged(console, format!("{name} {state}"));
         }
         console.print(format!("Success: {name} {state}"))?;
         Ok(Verdict::Done)
     }
+}
+
+/// The names of the other clusters in this host's directory, if there are any.
+fn other_clusters(scope: &str) -> Option<String> {
+    let mut clusters = host_clusters::list();
+    clusters.retain(|it| it.name != scope && it.found.file.starts_with(DIRECTORY));
+    let names = Vec::from_iter(clusters.iter().map(|it| printable(&it.name)));
+    (!names.is_empty()).then(|| names.join(", "))
 }
 
 /// Whether the member is in the state that the action leads to. Its record alone is no proof,

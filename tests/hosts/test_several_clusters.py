@@ -45,6 +45,8 @@ def test_a_second_cluster_needs_no_further_options(checkout: Path, new_server: N
     first.check(f"{PGHERD} switchover orders --force")
     assert "10.0.0.2" in first.check(f"{PGHERD} dsn orders")
     assert "10.0.0.1" in first.check(f"{PGHERD} dsn shop")
+    assert "other clusters (orders)" in first.check(f"{PGHERD} member drain pg2 --allow-degraded 2>&1")
+    assert "in cluster shop" in first.check(f"{PGHERD} member undrain pg2")
     witness.reboot()
     for cluster in ("shop", "orders"):
         wait_ok(witness, cluster)
