@@ -334,7 +334,8 @@ fn foreign_file(path: &Path) -> OperationError {
         "{} occupies the WAL or tablespace location of the clone and is not known to belong to \
          this node's data directory; nothing was removed",
         path.display(),
-        hint = "remove it if it is no longer needed"
+        hint = "another cluster of this host may be using it; choose another location with \
+                tablespace-mapping or waldir in postgresql.basebackup, or remove it if none does"
     ))
 }
 
