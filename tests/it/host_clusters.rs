@@ -90,3 +90,12 @@ pgherd list test down 2>&1 | grep -o 'Cluster: test\|cluster down at'
         ],
     );
 }
+
+#[test]
+fn init_refuses_a_second_file_for_the_name_of_a_cluster() {
+    let script = r#"
+member /etc/pgherd/pgherd.yml && sed -i 's/^scope:.*/scope: shop/' /etc/pgherd/pgherd.yml
+pgherd init /etc/pgherd/shop.yml --members a=127.0.0.1 2>&1 || true
+"#;
+    assert_lines(script, &["already configures a cluster named shop"]);
+}

@@ -218,6 +218,9 @@ pub fn init(file: Option<&Path>, arguments: &ClusterArguments) -> Result<()> {
     let has_default_scope = tree.as_ref().is_some_and(|it| it["scope"] == DEFAULT_SCOPE);
     let of_file = instance_of(&file).filter(|_| !has_default_scope);
     let scope = given.or(of_file).unwrap_or(DEFAULT_SCOPE).to_owned();
+    if existing.is_none() {
+        host::require_new_name(&file, &scope)?;
+    }
     let host = Host::new(&file, &scope, &user.home, tree);
     let token = match token {
         Some(token) => token,

@@ -45,6 +45,27 @@ pub fn default_file(scope: &str, may_be_new: bool) -> Result<PathBuf> {
     Ok(named)
 }
 
+/// Commands and services select a cluster by its name, so only one of their files may have it.
+pub fn require_new_name(file: &Path, scope: &str) -> Result<()> {
+    let usual = Path::new(OF_AGENT);
+    let has_scope = |it: &PathBuf| {
+        let tree = pgherd_node_config::merged(Some(it), []);
+        it != file && !is_sample(it) && tree.is_ok_and(|tree| tree["scope"] == scope)
+    };
+    let files = [
+        usual.to_owned(),
+        usual.with_file_name(format!("{scope}.yml")),
+    ];
+    match files.into_iter().find(has_scope) {
+        Some(other) if own_service(file, false).is_some() => bail!(
+            "{} already configures a cluster named {scope}",
+            other.display(),
+            hint = "create the new cluster with another --scope"
+        ),
+        _ => Ok(()),
+    }
+}
+
 impl Host {
     pub fn new(file: &Path, scope: &str, home: &Path, existing: Option<Value>) -> Self {
         let directory = std::path::absolute(file).unwrap_or_default();

@@ -81,7 +81,7 @@ fn require_port(listener: Listener, port: u16, host: &Host) -> Result<()> {
         Listener::Store => "choose another port with --store-port",
         Listener::RestApi => {
             "the other machines must know this port, so choose another one where the join token \
-                 is created, as NAME=HOST:PORT or with --rest-port"
+             is created, as NAME=HOST:PORT or with --rest-port"
         }
     };
     if let Some(other) = host.user_of(port) {
@@ -91,7 +91,7 @@ fn require_port(listener: Listener, port: u16, host: &Host) -> Result<()> {
         (ErrorKind::AddrInUse, Listener::Postgres) => err!(
             "port {port} is in use, probably by the distribution's own PostgreSQL instance",
             hint = "if that instance is not needed, run sudo systemctl disable --now postgresql; \
-                        otherwise {hint}"
+                    otherwise {hint}"
         ),
         (ErrorKind::AddrInUse, _) => err!("port {port} is in use", hint = "{hint}"),
         _ => err!("could not listen on port {port}", source = e),
