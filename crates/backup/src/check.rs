@@ -119,9 +119,8 @@ fn find(
         point: resolved.point.clone(),
         last_kept_at: resolved.last_kept_at,
         highest_timeline: contents.archive.highest_timeline,
-        warnings: resolved
-            .warning()
-            .into_iter()
+        warnings: contents
+            .warnings(&query.target, &resolved)
             .chain(losses(&server.options.data_dir))
             .chain(contents.repository.take_warnings())
             .collect(),

@@ -216,9 +216,30 @@ impl Archive {
     pub fn foreign_timeline(&self, own: Timeline) -> Option<Error> {
         let latest = Some(self.latest_timeline()).filter(|it| *it > own)?;
         Some(err!(
-            "the archive has timeline {latest}, but the primary is on timeline {own}, so a copy of this cluster may be writing into the repository",
-            hint = "give the copy another one, and restore only with --timeline"
+            "the archive has timeline {latest}, but the primary is on timeline {own}, so a copy of this cluster, or a member that was promoted outside pgherd, has written into the repository",
+            hint = "give a copy its own repository; until the next switchover, restore only with --timeline"
         ))
+    }
+
+    /// Describes an earlier timeline, other than an ancestor, that was archived after this one. The
+    /// cluster may have continued there.
+    pub fn rival_of(&self, timeline: Timeline) -> Option<Error> {
+        let last_upload = |it: &ArchivedTimeline| {
+            let segments = it.segments.values().map(|it| it.archived_at);
+            segments.chain(it.created_at).max()
+        };
+        let own = self.timelines.get(&timeline)?;
+        let (rival, at) = (self.timelines.range(..timeline))
+            .filter(|(other, _)| own.ancestors.iter().all(|(it, _)| it != *other))
+            .filter_map(|(other, it)| Some((other, last_upload(it)?)))
+            .max_by_key(|(_, at)| *at)?;
+        (Some(at) > last_upload(own)).then(|| {
+            err!(
+                "the recovery follows timeline {timeline}, but timeline {rival} has WAL that was archived later, at {}",
+                super::time_text(at),
+                hint = "if the cluster continued on timeline {rival}, select that timeline with --timeline"
+            )
+        })
     }
 
     pub fn history(&self, timeline: Timeline) -> History<'_> {
@@ -414,6 +435,22 @@ mod tests {
             WallTime(0),
         );
         archive
+    }
+
+    #[test]
+    fn only_a_sibling_that_was_archived_later_is_a_rival() {
+        let mut archive = archive();
+        archive.add_history(
+            "00000005.history",
+            "1\t0/5000100\tpromotion\n",
+            WallTime(10),
+        );
+        archive.add_segment("000000010000000000000006-c0ffee.zst", WallTime(20));
+        assert_eq!(archive.rival_of(Timeline(5)), None);
+        archive.add_segment("000000020000000000000008-c0ffee.zst", WallTime(20));
+        let rival = archive.rival_of(Timeline(5)).unwrap().to_string();
+        assert!(rival.contains("timeline 2 has WAL"), "{rival}");
+        assert_eq!(archive.rival_of(Timeline(4)), None);
     }
 
     #[test]

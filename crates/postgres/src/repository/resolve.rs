@@ -65,17 +65,6 @@ impl std::fmt::Display for Resolved {
     }
 }
 
-impl Resolved {
-    pub fn warning(&self) -> Option<Error> {
-        self.backup.is_damaged.then(|| {
-            err!(
-                "the backup {} has damaged pages, and no clean one reaches the target",
-                self.backup.label
-            )
-        })
-    }
-}
-
 impl<'a> Contents<'a> {
     /// Fails unless the stanza belongs to the system in `data_dir`, if that has a valid control file.
     pub fn read(repository: &'a Repository<'a>, data_dir: &'a Path) -> Outcome<Self> {
@@ -215,6 +204,22 @@ impl<'a> Contents<'a> {
             RecoveryEnd::Name(name) => self.at_name(name, target.timeline),
             RecoveryEnd::Lsn(lsn) => self.at_lsn(&self.archive.recorded_history(latest), *lsn),
         }
+    }
+
+    /// The doubts about the result of [`Self::resolve`].
+    pub fn warnings(
+        &self,
+        target: &RestoreTarget,
+        resolved: &Resolved,
+    ) -> impl Iterator<Item = Error> + use<> {
+        let damage = resolved.backup.is_damaged.then(|| {
+            err!(
+                "the backup {} has damaged pages, and no clean one reaches the target",
+                resolved.backup.label
+            )
+        });
+        let rival = self.archive.rival_of(resolved.point.timeline);
+        (damage.into_iter()).chain(rival.filter(|_| target.timeline.is_none()))
     }
 
     /// The timeline that the cluster was writing at this time. A history file may be archived late,
