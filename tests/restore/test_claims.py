@@ -253,3 +253,16 @@ def test_cached_history_files_expire_with_the_backups(cluster: BackupCluster) ->
     cluster.run("backup", "--full")
     cluster.run("backup", "--full")
     assert cached() == {3}
+
+
+@pytest.mark.smoke
+def test_a_promotion_skips_the_timelines_of_outside_promotions(cluster: BackupCluster) -> None:
+    primary = cluster.leader()
+    (archive,) = (cluster.repository / "archive/test").glob("*-*")
+    (archive / "00000004.history").write_text("1\t0/2000000\tno recovery target specified\n")
+    assert "repository_differs" in primary.problems()
+    for standby in cluster.others(primary):
+        standby.backups()
+    cluster.switch_over()
+    assert cluster.leader().scalar("SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)") == "00000005"
+    wait_until("the new timeline is the latest in the archive", lambda: "repository_differs" not in cluster.leader().problems())

@@ -16,7 +16,7 @@ use pgherd_postgres::server::control_data::major_version;
 use pgherd_postgres::server::{Postgres, archive_status};
 use pgherd_types::{Error, Timeline, WallTime, err};
 
-/// The repository as one member sees it. A standby only lists the backups.
+/// The repository as one member sees it. A standby only lists the backups and the timelines.
 #[derive(Clone, Debug, Default)]
 pub struct Survey {
     /// The oldest first.
@@ -113,8 +113,12 @@ fn with_warnings(
 
 fn list(server: &Postgres, repository: &Repository<'_>) -> Outcome<Survey> {
     let catalog = repository.catalog()?;
-    if catalog.is_some() {
+    if let Some(catalog) = &catalog {
         stanza::expect(server)?;
+        // During a major upgrade, the stanza may describe the other version's timelines.
+        if Some(catalog.major_version) == major_version(&server.options.data_dir) {
+            server.note_used_timeline(repository.highest_timeline(catalog)?);
+        }
     }
     Ok(Survey {
         full_backups: catalog.as_ref().map_or(0, |it| it.full_backups().count()),

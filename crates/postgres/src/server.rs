@@ -75,7 +75,7 @@ use pgherd_dynamic_config::DynamicConfig;
 use pgherd_postmaster::{Alive, Killer, alive, find_postmaster, startup_process};
 use pgherd_process::PidFd;
 use pgherd_process::task::spawn_blocking;
-use pgherd_types::{bail, log_error, log_warning};
+use pgherd_types::{Timeline, bail, log_error, log_warning};
 use rustix::process::Signal;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -191,6 +191,13 @@ impl Postgres {
     /// Call this after replacing the data directory.
     pub fn forget_wal_end(&self) {
         self.findings.wal_end.forget();
+        self.findings.used_timeline.lock().take();
+    }
+
+    /// The next promotion skips this ID.
+    pub fn note_used_timeline(&self, timeline: Option<Timeline>) {
+        let mut used = self.findings.used_timeline.lock();
+        *used = timeline.max(*used);
     }
 
     /// Stops this server by signals.

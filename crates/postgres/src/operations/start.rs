@@ -165,7 +165,7 @@ fn start_own_replica(
             "timeline {timeline} in the WAL archive does not continue the WAL of this server, and \
              is not part of the cluster's history; starting on the server's own timeline"
         );
-        server.findings.note_used_timeline(Some(timeline));
+        server.note_used_timeline(Some(timeline));
         timeline_files::forget(dir, &foreign)?;
         restore_command::ignore_archive(server)?;
         ready = settings_that_worked::start(server, start);

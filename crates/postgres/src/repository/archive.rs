@@ -67,8 +67,21 @@ struct Entry {
 }
 
 impl Repository<'_> {
+    fn archive_dir(&self, catalog: &Catalog) -> String {
+        format!("archive/{}/{}", self.options.stanza, catalog.archive_id)
+    }
+
+    /// The highest timeline that has a history file. This does not list the segments.
+    pub fn highest_timeline(&self, catalog: &Catalog) -> Outcome<Option<Timeline>> {
+        let mut command = self.command("repo-ls");
+        command.arg(self.archive_dir(catalog));
+        let entries: BTreeMap<String, Entry> = self.run_json(command, "list the timelines")?;
+        let histories = entries.keys().filter(|it| it.ends_with(".history"));
+        Ok(histories.filter_map(|it| timeline_in(it)).max())
+    }
+
     pub fn archive(&self, catalog: &Catalog, files: WalFiles) -> Outcome<Archive> {
-        let dir = format!("archive/{}/{}", self.options.stanza, catalog.archive_id);
+        let dir = self.archive_dir(catalog);
         let mut command = self.command("repo-ls");
         command.args(["--recurse", &dir]);
         let entries: BTreeMap<String, Entry> = self.run_json(command, "list the archived WAL")?;

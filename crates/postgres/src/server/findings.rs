@@ -22,7 +22,7 @@ pub(crate) struct Findings {
     pub recovery_drift: KnownDrift,
     /// Since when this standby has received no WAL. A start resets it.
     pub stream_failure: StreamFailure,
-    /// The highest timeline whose history file a start or a promotion has met.
+    /// The highest timeline whose history file was found in `pg_wal` or in an archive.
     pub used_timeline: Mutex<Option<Timeline>>,
     /// A promotion verifies only the WAL after this position.
     pub last_replayed: LastReplayed,
@@ -52,13 +52,6 @@ pub(crate) struct Findings {
     pub cache_warmth: Mutex<Option<CacheWarmth>>,
     /// Counts the reloads, each of which repeats the check of the host.
     pub reloads: std::sync::atomic::AtomicU64,
-}
-
-impl Findings {
-    pub fn note_used_timeline(&self, timeline: Option<Timeline>) {
-        let mut used = self.used_timeline.lock();
-        *used = timeline.max(*used);
-    }
 }
 
 /// When a standby stopped streaming from its upstream. See `observe/stream_failure.rs`.

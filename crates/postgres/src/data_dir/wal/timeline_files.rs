@@ -107,7 +107,7 @@ pub(crate) fn reserve(server: &Postgres, wanted: Timeline) -> Outcome<()> {
         .read(options)
         .and_then(|control| control.checkpoint_timeline());
     let present = present?;
-    (server.findings).note_used_timeline(newest_real(&options.data_dir));
+    server.note_used_timeline(newest_real(&options.data_dir));
     skip_between(&options.data_dir, present, wanted, options.run_as)
 }
 
