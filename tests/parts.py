@@ -149,7 +149,7 @@ GATE = (
     system("restore.repositories", "repositories.test_s3", "repositories.test_with_block_incremental_backups_a_reinitialization_writes_only_the_changes"),
     system("stores.rollback", "rollback"),
     system("disks.full", "synchronous"),
-    system("monitoring.rules", "alerts/rules"),
+    system("monitoring.rules", "alerts/rules", "alerts/discovery"),
     # Beside all of the above.
     idle("default.compute", PART="compute"),
     idle("extended.compute", PART="compute"),
