@@ -112,8 +112,10 @@ impl ControlFile {
         let state = self.state()?;
         let exists = |name| files::exists(&data_dir.join(name)).map_err(Error::from);
         let has_signal_file = exists("standby.signal")? || exists("recovery.signal")?;
+        let signal = signal_content(data_dir);
+        let is_held_back = signal == HELD_BACK;
         // pgherd itself wrote the signal file of such a former primary.
-        let is_held_back_primary = state == ControlState::ShutDown && is_held_back(data_dir);
+        let is_held_back_primary = state == ControlState::ShutDown && is_held_back;
         let mut control = ControlData {
             system_id: self.system_id()?,
             state,
@@ -133,8 +135,8 @@ impl ControlFile {
             has_duplicate_timeline: false,
             wal_extent: None,
         };
-        control.was_primary = match has_signal_file && !is_held_back(data_dir) {
-            true => signal_is(data_dir, &former_primary_signal(control.wal_timeline())),
+        control.was_primary = match has_signal_file && !is_held_back {
+            true => signal == former_primary_signal(control.wal_timeline()),
             // Backup tools omit `postmaster.opts`, unlike a crash during an exclusive backup.
             false => !exists("backup_label")? || exists("postmaster.opts")?,
         };
@@ -149,7 +151,7 @@ pub(crate) const HELD_BACK: &str =
     "pgherd: another member may lead, so this server must not take writes\n";
 
 fn is_held_back(data_dir: &Path) -> bool {
-    signal_is(data_dir, HELD_BACK)
+    signal_content(data_dir) == HELD_BACK
 }
 
 /// The content of the `standby.signal` of a former primary that pgherd has started without an
@@ -160,8 +162,9 @@ pub(crate) fn former_primary_signal(timeline: Timeline) -> String {
     )
 }
 
-fn signal_is(data_dir: &Path, content: &str) -> bool {
-    fs::read(data_dir.join("standby.signal")).is_ok_and(|text| text == content.as_bytes())
+/// Empty if `standby.signal` is missing or unreadable.
+fn signal_content(data_dir: &Path) -> String {
+    fs::read_to_string(data_dir.join("standby.signal")).unwrap_or_default()
 }
 
 /// Does `standby.signal` or `recovery.signal` exist?
