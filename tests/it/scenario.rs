@@ -162,7 +162,19 @@ pub fn start_for_early_failover(cluster: &mut Cluster, synchronous_mode: &str) {
         let supported = |node| member_key(cluster, node)["pgherd_early_failover"] == true;
         ((0..3).all(supported) && sync_standbys(cluster).len() == voters).then_some(())
     });
+    await_early_failover(cluster);
     insert_rows(&cluster.nodes[0], 1..=100);
+}
+
+/// Waits for every agent's own view. One that loses the DCS before it has read the keys would take no
+/// part in an early failover.
+pub fn await_early_failover(cluster: &Cluster) {
+    for node in &cluster.nodes {
+        eventually(PATIENCE, "early failover is available", || {
+            let early = &node.status()["pgherd"]["early_failover"];
+            (early.is_object() && early["lease_decides"].is_null()).then_some(())
+        });
+    }
 }
 
 /// Freezes the first node, which is the leader, and returns the node that an early failover has

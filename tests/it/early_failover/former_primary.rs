@@ -5,15 +5,6 @@ use super::*;
 use crate::status::await_status;
 use crate::store::{await_all_voters, power_off, prepare, start_all};
 
-fn await_early_failover(cluster: &Cluster) {
-    for node in &cluster.nodes {
-        eventually(PATIENCE, "early failover is available", || {
-            let early = &node.status()["pgherd"]["early_failover"];
-            (early.is_object() && early["lease_decides"].is_null()).then_some(())
-        });
-    }
-}
-
 /// The scenario of `pgherd demo`.
 #[test]
 fn a_dead_primary_is_not_reported_as_running_while_its_member_key_remains() {
