@@ -6,7 +6,7 @@
 //! - On this host: `run`, `witness`, `init` (also `join-token`), `check`, `doctor`, `directories`,
 //!   `demo` and `packaging` (`completions` and `man`).
 //! - Inspection: `list` (also `topology`), `status`, `explain`, `events`, `history`, `dsn`, `query`,
-//!   `tls` and `version`.
+//!   `password`, `tls` and `version`.
 //! - Members and roles: `switchover` (also `failover`), `restart`, `reload`, `reinit`, `flush`,
 //!   `pause` (also `resume`), `standby_cluster` (`demote-cluster` and `promote-cluster`) and `remove`.
 //! - Dynamic configuration: `show_config`, `edit_config` and `config_history`.
@@ -62,6 +62,7 @@ pub mod member;
 mod members;
 pub mod packaging;
 pub mod pager;
+pub mod password;
 pub mod patroni;
 pub mod pause;
 mod progress;

@@ -70,6 +70,8 @@ pub enum ClientCommand {
     Query(query::QueryArguments),
     /// Print the connection string of a member, or of the application.
     Dsn(ClusterArguments<dsn::DsnArguments>),
+    /// Print a password from the configuration of this member.
+    Password(ClusterArguments<super::password::PasswordArguments>),
     /// Show or follow the event log of a member.
     Events(ClusterArguments<events::EventsArguments>),
     /// Explain a member's current decision and which members are eligible for promotion.
@@ -112,6 +114,7 @@ impl ClientCommand {
             Self::Version(arguments) => &arguments.connection,
             Self::Query(arguments) => return arguments.connection(),
             Self::Dsn(arguments) => &arguments.connection,
+            Self::Password(arguments) => &arguments.connection,
             Self::Events(arguments) => &arguments.connection,
             Self::Explain(arguments) => &arguments.connection,
             Self::Member(command) => command.connection(),
@@ -143,6 +146,7 @@ impl ClientCommand {
             self,
             Self::Query(_)
                 | Self::Dsn(_)
+                | Self::Password(_)
                 | Self::ShowConfig(_)
                 | Self::EditConfig(_)
                 | Self::ConfigHistory(_)
@@ -179,6 +183,7 @@ impl ClientCommand {
             Self::Version(arguments) => version::version(session, &arguments.own).await,
             Self::Query(arguments) => query::query(session, arguments).await,
             Self::Dsn(arguments) => dsn::dsn(session, &arguments.own).await,
+            Self::Password(arguments) => super::password::print(session, &arguments.own),
             Self::Events(arguments) => events::events(session, &arguments.own).await,
             Self::Explain(arguments) => explain::explain(session, &arguments.own).await,
             Self::Member(command) => command.run(session).await,

@@ -39,7 +39,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         ],
     ),
     ("Backup and recovery", &["backup", "restore"]),
-    ("Client connections", &["dsn", "query", "tls"]),
+    ("Client connections", &["dsn", "password", "query", "tls"]),
 ];
 
 pub fn grouped(program: Command) -> Command {

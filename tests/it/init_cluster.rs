@@ -82,6 +82,46 @@ fn a_token_configures_the_other_machines_in_private_files() {
 }
 
 #[test]
+fn the_password_command_prints_the_generated_passwords() {
+    let directory = TestDir::new();
+    let file = directory.path().join("pgherd.yml");
+    let ports = format!("--port {}", lasting_port());
+    init(&file, &format!("{CLUSTER} --name a {ports}"), "").unwrap();
+    let password = |role: &str| {
+        let mut command = Command::new(tested_binary());
+        command.args(["password", role, "-c"]).arg(&file);
+        let output = command.output().expect("run password");
+        [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap())
+    };
+    let tree = pgherd_node_config::merged(Some(&file), []).unwrap();
+    let roles = &tree["postgresql"]["authentication"];
+    for (role, section) in [
+        ("superuser", &roles["superuser"]),
+        ("replication", &roles["replication"]),
+        ("rewind", &roles["rewind"]),
+        ("restapi", &tree["restapi"]["authentication"]),
+    ] {
+        let expected = format!("{}\n", section["password"].as_str().expect(role));
+        assert_eq!(password(role), [expected, String::new()]);
+    }
+
+    let line = format!(
+        "password: {}\n",
+        roles["superuser"]["password"].as_str().unwrap()
+    );
+    fs::write(
+        &file,
+        fs::read_to_string(&file).unwrap().replace(&line, "\n"),
+    )
+    .unwrap();
+    let [out, error] = password("superuser");
+    assert!(
+        out.is_empty() && error.contains("superuser.password"),
+        "{error}"
+    );
+}
+
+#[test]
 fn only_the_unmodified_sample_is_replaced() {
     let directory = TestDir::new();
     let file = directory.path().join("pgherd.yml");
