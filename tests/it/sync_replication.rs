@@ -475,7 +475,7 @@ fn a_frozen_replica_does_not_keep_the_former_primary_from_becoming_synchronous()
 
 /// The source's member key outlives the test, so only the leader can notice the failure.
 #[test]
-fn a_cascading_standby_replaces_its_source_during_a_freeze_and_a_restart() {
+fn a_cascading_standby_replaces_its_source_during_a_freeze_a_restart_and_a_drain() {
     let mut cluster = Cluster::prepare(3, options_with(600, 1, 5));
     cluster.nodes[2].add_section("tags:\n  replicatefrom: pg2");
     cluster.nodes[0].start();
@@ -503,6 +503,19 @@ fn a_cascading_standby_replaces_its_source_during_a_freeze_and_a_restart() {
     assert_eq!(code, 200, "{text}");
     await_cascade();
     cluster.await_acks(&writer, 20);
+
+    cluster.run(0, &["member", "drain", "pg2"]);
+    await_standbys(&cluster, "pg1", &["pg3"], 0);
+    // The leader bypasses a source only for a limited time, so the drain itself must be the cause.
+    eventually(PATIENCE, "the leader no longer bypasses pg2", || {
+        member_key(&cluster, 0)["pgherd_bypassed_sources"]
+            .is_null()
+            .then_some(())
+    });
+    cluster.await_acks(&writer, 20);
+    assert_eq!(cluster.streaming_from(0).unwrap(), ["pg2", "pg3"]);
+    cluster.run(0, &["member", "undrain", "pg2"]);
+    await_cascade();
     assert_nothing_lost(&cluster, 0, &writer.stop());
     let changes = cluster.nodes[0].events_since(mark, "sync.changed");
     let is_asynchronous = |(_, data): &(usize, Value)| data["to"]["standbys"] == json!([]);

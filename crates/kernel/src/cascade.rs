@@ -18,6 +18,8 @@ pub(crate) enum Unusable {
     /// A problem such as divergence keeps its PostgreSQL from running. A restart does not count.
     StaysDown,
     ShuttingDown,
+    /// It may be stopped at any time, and one of its standbys may have to become synchronous.
+    Drained,
     ForeignData,
     /// The leader has found that the source does not pass on its WAL
     /// ([`crate::state::bypassed_sources`]).
@@ -45,6 +47,7 @@ pub(crate) fn source<'c>(
         () if doc.role != Some(Role::Replica) => Err(Unusable::NotStandby),
         () if !doc.is_running() && doc.trouble.is_some() => Err(Unusable::StaysDown),
         () if doc.shutting_down => Err(Unusable::ShuttingDown),
+        () if doc.tags.is_drained() => Err(Unusable::Drained),
         () if doc.has_foreign_data => Err(Unusable::ForeignData),
         () if is_bypassed(view, cluster, &name) => Err(Unusable::Bypassed),
         () if is_local && view.upstream.avoids(&name) => Err(Unusable::LacksWal),
@@ -162,7 +165,7 @@ mod tests {
     #[test]
     fn the_member_key_gives_the_same_cause_on_every_member() {
         type Change = fn(&mut MemberDoc);
-        let cases: [(Change, _); 6] = [
+        let cases: [(Change, _); 7] = [
             (|_| (), None),
             (
                 |doc| doc.role = Some(Role::Demoted),
@@ -173,6 +176,7 @@ mod tests {
                 Some(Unusable::StaysDown),
             ),
             (|doc| doc.shutting_down = true, Some(Unusable::ShuttingDown)),
+            (|doc| doc.tags = doc.tags.drained(), Some(Unusable::Drained)),
             (
                 |doc| doc.has_foreign_data = true,
                 Some(Unusable::ForeignData),
