@@ -33,11 +33,12 @@ pub static REQUIREMENT_KINDS: [&Kind; 5] = [
 ];
 
 /// The binaries that the agent runs.
-const BINARIES: [&str; 6] = [
+const BINARIES: [&str; 7] = [
     "postgres",
     "initdb",
     "pg_basebackup",
     "pg_controldata",
+    "pg_receivewal",
     "pg_rewind",
     "pg_waldump",
 ];
