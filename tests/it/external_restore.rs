@@ -324,6 +324,18 @@ fn a_duplicate_timeline_is_detected_after_a_restart_and_without_the_rewind_role(
 }
 
 #[test]
+fn a_comparison_that_keeps_failing_names_the_way_out() {
+    let mut restore = Restore::prepare();
+    restore.promote(1, "off", &["INSERT INTO ledger VALUES (-1)"]);
+    restore.promote(0, "off", &["CREATE TABLE other ()"]);
+    restore.start_leader();
+    restore.cluster.nodes[0].pg_link.cut();
+    restore.cluster.nodes[1].start();
+    restore.await_reinit_request();
+    assert_no_reason(&restore.cluster.nodes[1], 0, &["Following"]);
+}
+
+#[test]
 fn the_archive_does_not_overwrite_the_wal_of_a_duplicate_timeline() {
     let mut restore = Restore::prepare();
     restore.promote(1, "off", &["INSERT INTO ledger VALUES (-1)"]);

@@ -100,7 +100,9 @@ async fn run(
             ..
         } => {
             let compared = compare_wal(server, from, data, *is_suspect, control).await;
-            return compared.map(OperationEnd::Compared);
+            let hint =
+                "if the error persists and this member's data is not needed, run pgherd reinit";
+            return (compared.map(OperationEnd::Compared)).map_err(|error| error.or_hint(hint));
         }
         Operation::StartPrimary => start_primary(server, control),
         Operation::StartReplica { upstream } => start_replica(server, upstream.as_ref(), control),

@@ -31,6 +31,13 @@ impl OperationError {
             other => other,
         }
     }
+    /// Adds a hint to a failure that has none; other errors are unchanged.
+    pub fn or_hint(self, hint: &str) -> Self {
+        match self {
+            Self::Failed(cause) => Self::Failed(cause.or_hint(hint)),
+            other => other,
+        }
+    }
     /// The result of the operation as reported to the coordinator.
     pub fn end(self) -> OperationEnd {
         match self {
