@@ -43,7 +43,7 @@ impl HostCluster {
     }
 }
 
-fn named_file(name: &str) -> PathBuf {
+pub fn named_file(name: &str) -> PathBuf {
     Path::new(DIRECTORY).join(format!("{name}.yml"))
 }
 

@@ -26,7 +26,7 @@ mod repetition;
 mod replication;
 mod resources;
 mod running_server;
-mod service_user;
+pub mod service_user;
 mod source_cluster;
 mod standby_plan;
 mod template;

@@ -1,6 +1,7 @@
 //! PostgreSQL cannot run as root, so root runs the demo in a child process as `postgres`.
 
 use super::{DemoArguments, interrupted, nodes::terminate};
+use crate::cli::init::service_user::passwd_entry;
 use pgherd_types::{Result, ResultExt, err};
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
@@ -15,7 +16,7 @@ const USER: &str = "postgres";
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub async fn run(arguments: &DemoArguments) -> Result<ExitCode> {
-    let ids = (user_id("-u")?, user_id("-g")?);
+    let ids = user_and_group()?;
     let program = std::env::current_exe().context("could not locate the pgherd binary")?;
     println!("switching to the user {USER}, because PostgreSQL cannot run as root");
     let mut started = spawn(&program, arguments, ids);
@@ -41,11 +42,9 @@ pub async fn run(arguments: &DemoArguments) -> Result<ExitCode> {
     exit_code(&mut child).await
 }
 
-fn user_id(option: &str) -> Result<u32> {
-    let output = Command::new("id").args([option, USER]).output();
-    let output = output.context("could not run id")?;
-    let id = String::from_utf8_lossy(&output.stdout).trim().parse();
-    id.ok().filter(|id| *id != 0).ok_or_else(|| {
+fn user_and_group() -> Result<(u32, u32)> {
+    let ids = passwd_entry(USER).and_then(|user| user.owner);
+    ids.filter(|(uid, _)| *uid != 0).ok_or_else(|| {
         err!(
             "PostgreSQL cannot run as root, and there is no unprivileged user {USER}",
             hint = "install PostgreSQL's package, or run the demo as an unprivileged user"

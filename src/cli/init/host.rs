@@ -5,6 +5,7 @@ use super::exclusive;
 use super::listener::Listener;
 use super::memory;
 use super::tuning::Tuning;
+use crate::cli::host_clusters::named_file;
 use crate::cli::host_files::{OF_AGENT, is_sample};
 use crate::host_agents::{instance_of, own_service};
 use pgherd_types::{Result, bail, err};
@@ -31,7 +32,7 @@ pub struct OtherCluster {
 /// The file for a cluster if the command names none.
 pub fn default_file(scope: &str, may_be_new: bool) -> Result<PathBuf> {
     let usual = Path::new(OF_AGENT);
-    let named = usual.with_file_name(format!("{scope}.yml"));
+    let named = named_file(scope);
     let is_taken = OtherCluster::read(usual.to_owned(), scope).is_some();
     if !(named.exists() || (is_taken && may_be_new)) {
         return Ok(usual.to_owned());
@@ -47,15 +48,11 @@ pub fn default_file(scope: &str, may_be_new: bool) -> Result<PathBuf> {
 
 /// Commands and services select a cluster by its name, so only one of their files may have it.
 pub fn require_new_name(file: &Path, scope: &str) -> Result<()> {
-    let usual = Path::new(OF_AGENT);
     let has_scope = |it: &PathBuf| {
         let tree = pgherd_node_config::merged(Some(it), []);
         it != file && !is_sample(it) && tree.is_ok_and(|tree| tree["scope"] == scope)
     };
-    let files = [
-        usual.to_owned(),
-        usual.with_file_name(format!("{scope}.yml")),
-    ];
+    let files = [PathBuf::from(OF_AGENT), named_file(scope)];
     match files.into_iter().find(has_scope) {
         Some(other) if own_service(file, false).is_some() => bail!(
             "{} already configures a cluster named {scope}",

@@ -133,7 +133,7 @@ pub fn is_sample(path: &Path) -> bool {
 }
 
 /// `getent` also finds the users of a directory service.
-fn passwd_entry(key: &str) -> Option<ServiceUser> {
+pub fn passwd_entry(key: &str) -> Option<ServiceUser> {
     let output = Command::new("getent").args(["passwd", key]).output().ok()?;
     let line = String::from_utf8(output.stdout).ok()?;
     let [_, _, uid, gid, _, home, _] = line.split(':').collect::<Vec<_>>()[..] else {
