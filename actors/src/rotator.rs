@@ -1,6 +1,15 @@
 //! Performs a rotation of the secrets. `leader` executes the kernel's attempts, and sends each phase
 //! to every machine over the encrypted channel of the managed store. `machine` applies a phase to
 //! this machine's configuration file; a witness calls it without this actor.
+//!
+//! The leader sends a phase to one machine at a time through `POST /store`, encrypted with
+//! single-use X25519 keys, so the old secrets do not decrypt recorded traffic. A witness gets
+//! neither database passwords nor the CA key.
+//!
+//! Every machine stores and accepts the new secrets before any machine uses them, so each possible
+//! leader can continue. `crates/node-config/src/rotation.rs` defines what a phase changes in a
+//! file. The simulator has no secrets; `tests/busy/test_rotation.py` kills the leader in each phase
+//! instead.
 
 mod leader;
 pub mod machine;

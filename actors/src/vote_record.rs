@@ -1,6 +1,6 @@
 //! A standby that has cast a fencing vote receives no more WAL from the suspected leader. This file
 //! preserves the vote across a crash of the agent or the machine: the next agent reads it before
-//! starting PostgreSQL (docs/inside/early-failover.md).
+//! starting PostgreSQL (`crates/kernel/src/early.rs`).
 
 use crate::conditions::host::STATE_FILE_UNWRITABLE;
 use pgherd_kernel::RecordedVote;

@@ -1,5 +1,5 @@
 //! The REST API of the stand-in, which serves only the primary's health checks while the agent is
-//! down (docs/inside/fencing.md).
+//! down (`crates/guard/src/stand_in.rs`).
 //!
 //! Members and command-line tools must conclude that the agent is down. pgherd recognizes the
 //! stand-in by a header. Patroni and patronictl do not know that header, so their connections are

@@ -1,5 +1,5 @@
 //! Early failover: executes the kernel's probes of an unresponsive leader and responds to other
-//! voters (docs/inside/early-failover.md).
+//! voters (`crates/kernel/src/early.rs`).
 //!
 //! A fencing vote is durable before any other member learns of it: before this voter responds,
 //! requests other votes, or takes over.

@@ -1,5 +1,5 @@
 //! Early failover: probes the leader, and queries the other members about it
-//! (docs/inside/early-failover.md).
+//! (`crates/kernel/src/early.rs`).
 //!
 //! Any response within 1.5 s shows that the leader is alive, including an unexpected HTTP status, a
 //! rejected certificate, or a single byte from PostgreSQL. An accepted connection does not: Linux

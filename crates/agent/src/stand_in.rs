@@ -1,6 +1,6 @@
 //! The stand-in process, which the guard starts when the agent of a primary has died. It responds
 //! to the primary's health checks, so that load balancers keep routing to a healthy PostgreSQL
-//! until the fence deadline (docs/inside/fencing.md).
+//! until the fence deadline (`crates/guard/src/stand_in.rs`).
 
 use actix::Actor;
 use pgherd_api::headers::{AllHeaders, ExtraHeaders, ServerTokens};

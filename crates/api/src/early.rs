@@ -1,5 +1,5 @@
 //! `POST /reach` and `POST /pledge`: the requests of an early failover
-//! (docs/inside/early-failover.md).
+//! (`crates/kernel/src/early.rs`).
 
 use crate::Field;
 use pgherd_types::{FencingVote, Lsn, MemberName, Reach, Revision, SyncName, Timeline};

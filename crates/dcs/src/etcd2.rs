@@ -1,4 +1,4 @@
-//! The client for etcd's legacy v2 API (docs/reference/etcd-keys.md, docs/inside/etcd-client.md).
+//! The client for etcd's legacy v2 API (docs/reference/etcd-keys.md).
 //!
 //! This API has neither leases nor transactions. `lease_state` maps the emulated leases of
 //! `crate::emulated_lease` to its keys. A condition can check only the index of the key being
@@ -19,6 +19,17 @@
 //!
 //! Every quorum read is a write to etcd's log, so reads cost more than with v3. Names that begin
 //! with `_` are rejected because etcd hides such keys.
+//!
+//! The emulation is weaker than v3 in three ways:
+//!
+//! - Acquiring the lock cannot be conditional on other keys, so the agent confirms them afterwards
+//!   (`leader`).
+//! - A leader can lose the lock between checking it and writing, so a deposed leader's last update
+//!   of `status`, `history` or `sync` can arrive late. The new leader overwrites it with its first
+//!   write. This cannot cause split-brain, because only the leader key authorizes a primary.
+//! - Expiry depends on the wall clocks of the etcd members: one computes the expiry time, and
+//!   etcd's leader enforces it. The agent adds 1 s to each TTL and logs a warning if the clock skew
+//!   is larger, because the lock could then expire before the primary is fenced.
 
 mod kv;
 mod leader;

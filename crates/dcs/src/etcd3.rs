@@ -1,5 +1,13 @@
-//! The client for etcd's v3 API, which uses the JSON gateway (docs/reference/etcd-keys.md,
-//! docs/inside/etcd-client.md).
+//! The client for etcd's v3 API, which uses the JSON gateway (docs/reference/etcd-keys.md).
+//!
+//! It requires etcd 3.3 or later, because earlier versions cannot compare a key's lease in a
+//! transaction, and that comparison is what prevents a deposed leader from writing.
+//!
+//! A late lease renewal demotes the primary, and with `ttl: 5` a renewal has only about 3 s to
+//! succeed. One frozen or partitioned etcd member, including etcd's own leader, must not delay it,
+//! so requests are hedged (`http::transport`). Every request must therefore tolerate duplication.
+//! Reads and renewals are idempotent, and every write has a condition that a duplicate fails. If
+//! the outcome of a write is unknown, the client reads the key back (`conditional::settle`).
 //!
 //! - `request` sends a request with the authentication token, and `wire` contains the JSON formats.
 //! - `key_store` executes the conditional writes.

@@ -1,10 +1,21 @@
 //! The lifecycle of the stand-in, which responds to the primary's health checks while the agent is
-//! down (docs/inside/fencing.md). It is a child process, so that no HTTP client can delay fencing
-//! and an idle guard needs no HTTP server.
+//! down. It is a child process, so that no HTTP client can delay fencing and an idle guard needs no
+//! HTTP server.
 //!
 //! The agent attaches the stand-in's configuration to a message, as a file in memory. The guard
 //! never reads that file and passes it on as standard input, so the TLS key reaches neither a disk
 //! nor a command line.
+//!
+//! No stand-in starts for a primary that is starting, stopping or isolated, or for a frozen agent,
+//! which still has the port.
+//!
+//! An older pgherd takes the stand-in for an agent with an invalid status, which can delay an
+//! election until the stand-in exits but cannot cause one.
+//!
+//! The stand-in does not read the DCS. If the primary is also partitioned from its standbys and is
+//! replaced by an early failover, a load balancer that still reaches it routes clients to both
+//! servers until the fence deadline. The old primary then serves stale reads and cannot acknowledge
+//! synchronous commits.
 
 use crate::log_file::Log;
 use crate::message::StandInOrder;

@@ -3,6 +3,7 @@
 //! A link that silently drops large packets passes a lease renewal, but not a read of the cluster.
 //! Its leader would keep the lock, and could not remove the standbys that its commits wait for. The
 //! maximum segment size is announced in the handshake, so it limits the packets of both ends.
+//! Connections to every DCS limit it to 1,200 bytes.
 
 use actix_service::{Service, fn_service};
 use actix_tls::connect::{ConnectError, ConnectInfo, Connection, Resolver};

@@ -1,4 +1,5 @@
-//! Operations with several steps on the whole cluster (docs/inside/cluster-operations.md).
+//! Operations with several steps on the whole cluster. Their work on files is in `crates/upgrade`
+//! and `crates/backup`.
 //!
 //! The state is the `operation` key, which is only ever replaced by compare-and-swap. The leader
 //! advances it, and each member acknowledges its step in its member key. Every rule derives the next
@@ -14,6 +15,29 @@
 //! - `preconditions` are the checks before an operation begins.
 //! - `steps` is the interface between an operation and the shared code.
 //! - `member_steps` are the steps on one member, such as a stop or a switchover.
+//!
+//! # Timeouts
+//!
+//! A phase of a rotation has a fixed limit of 15 minutes. Any other step times out when no member
+//! has made progress for its limit. Progress is replay up to the position that the step waits for,
+//! the work of a start, a promotion, a shutdown or the checkpoint before it, and the bytes that a
+//! member has downloaded, linked or saved. The check before an upgrade or a restore counts as
+//! progress while it runs, because each of its commands has its own limit. Replay beyond that
+//! position and the work of client sessions do not count, so a step that waits for something else
+//! still times out. Each member publishes when it last advanced, at most every 5 s, as `advanced_s`
+//! in `pgherd_operation` of its member key.
+//!
+//! | Step | Limit without progress |
+//! | --- | --- |
+//! | Rolling restart of one member | `primary_start_timeout` plus 5 minutes |
+//! | Member change | 10 minutes |
+//! | Upgrade: the standbys run their checks | 10 minutes |
+//! | Preparing the primary's shutdown for an upgrade or a restore | `ttl` plus 2 minutes |
+//! | A standby replays the shutdown checkpoint | 30 s |
+//! | Upgrade: the standbys that the commit needs link | 60 s |
+//! | Upgrade: the other standbys link | 10 minutes |
+//! | Restore: the kept standby stops, and unarchived WAL is saved | 60 s |
+//! | Restore without a primary: the members check the target | 30 minutes |
 
 mod member_change;
 mod member_steps;

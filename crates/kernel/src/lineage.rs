@@ -12,6 +12,9 @@
 //! [`classify`] is the entry point. [`divergence`] compares the local WAL with the history of
 //! a leader. [`timelines`] keeps the IDs unique on which all of this relies, and [`origin`] finds the
 //! timelines whose IDs may not be.
+//!
+//! `replica::diverged` applies the rewind policy, and `replica::compare_wal` covers the cases that
+//! the history cannot decide. `crates/postgres/src/data_dir.rs` implements reinitialization.
 
 pub mod divergence;
 pub mod lost_wal;

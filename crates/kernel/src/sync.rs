@@ -2,6 +2,28 @@
 //! and the order in which the two change. At all times, any member that the key allows to win an
 //! election has every acknowledged commit (invariant S5).
 //!
+//! `synchronous_standby_names` determines which standbys a commit waits for, and the `sync` key
+//! which members may be promoted. They cannot be changed atomically, and a change to either can
+//! fail, be repeated or take effect late. The leader orders its changes so that the **quorum
+//! guarantee** always holds: for every acknowledged commit, at most `quorum` of the standbys in the
+//! key lack that commit. With `synchronous_mode: on`, `quorum` is 0.
+//!
+//! **Changing the standbys.** A standby is added to the key only after it has proved that it has
+//! all earlier commits (`ready`), and is removed from the key before PostgreSQL stops waiting for
+//! it. For example, pg3 replaces pg2 as follows:
+//!
+//! | Step | `synchronous_standby_names` | `sync` key |
+//! | --- | --- | --- |
+//! | initial state | pg2 | pg2 |
+//! | commits wait for both | pg2, pg3 | pg2 |
+//! | pg3 has caught up | pg2, pg3 | pg3 |
+//! | pg2 is released | pg3 | pg3 |
+//!
+//! The same steps apply if pg2 has failed, so the key never becomes empty while a replacement
+//! exists. If no standby remains outside strict mode, the leader first reduces the key to itself
+//! and then clears the parameter. `crates/postgres/src/config_files/sync_names.rs` describes when a
+//! change of the parameter takes effect.
+//!
 //! **Driver contract.** While this node holds the leader lock and PostgreSQL is out of recovery,
 //! the driver repeats these steps:
 //!

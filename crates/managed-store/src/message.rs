@@ -1,5 +1,5 @@
-//! The body of `POST /store` and of its response. Both are signed with the secret, so they need
-//! neither TLS nor the credentials of the REST API.
+//! The body of `POST /store` and of its response. Both are signed with the secret (HMAC-SHA-256),
+//! so they need neither TLS nor the credentials of the REST API.
 //!
 //! A response repeats the request's nonce, and a command repeats a challenge that the agent accepts
 //! once. A recorded message therefore has no effect when it is sent again.

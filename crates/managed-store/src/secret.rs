@@ -1,4 +1,7 @@
 //! The shared secret, and the keys that are derived from it.
+//!
+//! Each node derives the same Ed25519 CA and issues its own certificate, which is valid for a year
+//! and replaced daily. etcd needs no users, because only holders of the secret can connect.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;

@@ -3,6 +3,10 @@
 //! A store always begins with one member. With etcd's static bootstrap, a member that has lost its
 //! disk can form a quorum with an outdated member, and acknowledged writes disappear. No other agent
 //! learns of the store before it is claimed, so an interrupted founding leaves nothing in use.
+//!
+//! The founder is the first listed node with the oldest minor version of etcd. Agents can disagree
+//! on that while a binary is replaced, so a founder announces itself, and abandons the attempt if
+//! it sees another before its commit point.
 
 use crate::action::{Action, Launch, Wait, claim};
 use crate::facts::{Facts, Process, Record, Report, Role, StoreId};

@@ -4,7 +4,9 @@
 //! etcd's leader fails with the primary or its site, that delays the failover. If it fails with a synchronous
 //! standby, commits wait longer for the change of the `sync` key. Nothing waits for a witness.
 //!
-//! Only the agent of etcd's leader acts, and only in favor of a better machine.
+//! Only the agent of etcd's leader acts, and only in favor of a better machine. Within ten seconds
+//! it transfers the leadership to a witness less than 20 ms away, or else off the primary's host,
+//! and out of the primary's site if a voter elsewhere is healthy.
 
 use crate::facts::{EtcdMember, Facts, Role};
 use alloc::string::String;

@@ -1,7 +1,22 @@
-//! Plans `pgherd store recover`, which replaces a store that has lost its majority.
+//! Plans `pgherd store recover`, which replaces a store that has lost its majority. This module
+//! decides whether a recovery is allowed, which databases the election waits for, and which agent
+//! is the founder.
 //!
 //! A recovery loses commits only if the operator has named the database that has them. The copy of
 //! the `sync` key proves nothing, because the survivors may have been away for long.
+//!
+//! etcd's `--force-new-cluster` keeps the cluster ID and outdated keys, and lets the revision
+//! decrease. Old members can also form a second quorum under the same ID. A recovery instead founds
+//! a new store with the next generation:
+//!
+//! 1. The founder announces the generation, and every agent that sees it leaves the old store.
+//! 2. The founder waits one `ttl` after the last responding agent has left.
+//! 3. It starts etcd and, from its copy of the keys, writes `initialize`, `config`,
+//!    `config_history`, `member_records`, `history` and `timeline`, but neither `leader` nor
+//!    `sync`. The `status` key lists the databases, which makes the first election wait for their
+//!    positions, as after a restore of the DCS (`crates/kernel/src/election/after_rollback.rs`).
+//!    Short-lived member keys provide their addresses.
+//! 4. It passes the commit point and announces the store.
 
 use crate::facts::{Report, Role};
 use alloc::borrow::ToOwned;

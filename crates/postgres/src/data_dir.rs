@@ -1,5 +1,8 @@
 //! Creates, swaps and cleans up data directories, and reads their files.
 //!
+//! A base backup can fail after hours, so it is written beside the data directory, and swapped in
+//! with journaled renames. A tablespace directory that is shared with another server is rejected.
+//!
 //! - What is there: `contents`, `tree`, the volumes in `mounts`, and the external WAL directory and
 //!   tablespaces in `outside`.
 //! - Preparing a clone: `source_query`, `free_space`, `copy_layout`.

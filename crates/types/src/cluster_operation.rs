@@ -1,5 +1,5 @@
 //! An operation with several steps on the whole cluster: the `operation` key, and what each member
-//! reports about it (docs/inside/cluster-operations.md).
+//! reports about it (`crates/kernel/src/cluster_operation.rs`).
 
 use crate::restore::{Restore, RestoreTarget, RestoredTimeline};
 use crate::upgrade::Upgrade;

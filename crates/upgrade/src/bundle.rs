@@ -2,7 +2,9 @@
 //! the manifest of the files to link. Paths are relative to the data directory, and follow `pg_wal`
 //! and the links in `pg_tblspc`, so that each member can have its own layout.
 //!
-//! The bundle contains password hashes. It is served only with proof of the replication password.
+//! The bundle contains password hashes. A request for it needs the credentials of the REST API and
+//! an HMAC of the bundle's checksum, keyed with the replication password. The standby verifies the
+//! checksum against the DCS.
 
 use super::places::{Places, work_dir};
 use super::record::Record;

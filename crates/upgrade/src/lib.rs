@@ -1,7 +1,11 @@
-//! The work of a major upgrade on one member (docs/inside/cluster-operations.md).
+//! The work of a major upgrade on one member. `crates/kernel/src/cluster_operation/upgrade.rs`
+//! describes the protocol and its invariants.
 //!
 //! The new data directory is staged beside the old one, and shares its table files through hard
 //! links. Until `switch`, the old one stays complete and can be started.
+//!
+//! `--link` is the only mode of `pg_upgrade` that is used. `--swap` destroys the old directory, and
+//! `--clone` needs a file system with reflinks.
 //!
 //! - `record` says how far this member has come, and `places` where its files are.
 //! - `check` collects the `findings` of `layout`, `losses`, `subscriptions` and `output_plugins`,

@@ -1,5 +1,5 @@
 //! `/reach` and `/pledge`: queries from other members about an unresponsive leader
-//! (docs/inside/early-failover.md).
+//! (`crates/kernel/src/early.rs`).
 
 use super::body::{self, Body};
 use crate::requests::{SharedRequests, ask};

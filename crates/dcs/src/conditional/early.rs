@@ -1,4 +1,4 @@
-//! The two transactions of an early failover (docs/inside/early-failover.md): a voter takes over
+//! The two transactions of an early failover (`crates/kernel/src/early.rs`): a voter takes over
 //! from an unresponsive leader, or withdraws its fencing vote.
 //!
 //! Because the takeover overwrites the leader key, a leadership term begins at the key's

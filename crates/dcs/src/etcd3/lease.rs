@@ -1,5 +1,9 @@
 //! Grants, renews and revokes leases, and proves that this member holds the leader key.
 //!
+//! The agent renews its lease and then reads the leader key, which must be attached to that lease.
+//! Both responses must come from the same Raft term (`renewal`). If the key is missing but the
+//! lease is alive, the leader recreates the key. Any other value means that the lock is lost.
+//!
 //! A corrupted response can still parse, and a proxy can respond in etcd's place. The client
 //! therefore accepts a different leader, a missing key or an expired lease only if two consecutive
 //! reads return identical keys. Agreeing on the conclusion is not enough: any two corruptions of a

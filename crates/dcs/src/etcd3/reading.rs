@@ -7,7 +7,7 @@
 //! An incremental read is incorrect after etcd has been restored from a backup: the keys have older
 //! values, while the revision may be higher than before (`snapshot restore --bump-revision`). All
 //! keys are therefore also read after a failed request or watch, after an etcd leader election, and
-//! if a periodic comparison of their revisions finds a difference.
+//! if a comparison of their revisions, every 30 s, finds a difference.
 //!
 //! Reads do not use transactions, because etcd 3.5.0 to 3.5.6 can crash when the client of a
 //! read-only transaction disconnects.

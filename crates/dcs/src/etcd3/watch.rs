@@ -1,5 +1,9 @@
 //! A watch is one HTTP request with a streaming response. It has its own connection, and each event
 //! is decoded as it arrives.
+//!
+//! An event only triggers a read, so a stalled watch affects latency, by up to `loop_wait`, but not
+//! safety. After 5 s without traffic, the client checks the endpoint, and moves the watch if the
+//! check fails.
 
 use super::Etcd3;
 use super::wire::{Framed, WatchFrame, watch_body};

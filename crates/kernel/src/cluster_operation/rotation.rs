@@ -1,5 +1,9 @@
 //! A rotation of the secrets. The kernel orders the phases, and the leader's agent performs each as
 //! a task, so that no secret passes through the kernel or the DCS.
+//!
+//! The `operation` key has only the phase, and the names of the machines whose unused join tokens
+//! the leader withdraws. The kernel gives the leader's rotator (`actors/src/rotator.rs`) one
+//! attempt at a time, and records its result.
 
 pub(super) mod request;
 #[cfg(test)]

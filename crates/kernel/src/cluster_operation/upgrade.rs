@@ -6,6 +6,34 @@
 //! - `member` decides what this member does to its data directory, and `tasks` what it does beside
 //!   a running server.
 //! - `state` has the facts that several of these need.
+//!
+//! # Protocol
+//!
+//! The primary runs `pg_upgrade --link` into a staged directory (`crates/upgrade/src/lib.rs`). It
+//! compares inodes to tell linked table files from new ones, and writes a bundle: a manifest of the
+//! former, and the content of the latter. Each standby builds its staged directory from the bundle
+//! and its own table files. Only the commit decides which directory is used.
+//!
+//! The commit is one transaction, conditional on the leader lock and on the revision of
+//! `operation`. It limits `sync` to the standbys that have linked. An abort compares the same
+//! revision, so exactly one of the two succeeds.
+//!
+//! # Invariants
+//!
+//! - **The new version accepts writes only after the commit, and the old one only before it or
+//!   after a revert.** A staged directory is installed only if `initialize` has its identifier.
+//!   From `converting` on, no member starts the old version until it has read the abort.
+//! - **A standby links only if it has every page.** Its control file must show a clean shutdown at
+//!   the primary's shutdown checkpoint. Neither file sizes nor the replay position prove this. A
+//!   linked file that `pg_upgrade` has modified is sent instead.
+//! - **No synchronous commit is lost.** The commit needs as many linked standbys as commits wait
+//!   for, and the kept standby at the checkpoint.
+//! - **An old directory never starts after the new one has.** They share files, so the old one is
+//!   removed in the same recorded swap.
+//! - **No unrecognized file is deleted.** PostgreSQL's files are recognized by their exact names.
+//!   All others are linked into the new directory, or stay in the old one.
+//! - **A server of `pg_upgrade` is never adopted.** It listens only on a private socket. The next
+//!   agent kills it and restores `pg_control` before it looks for a running server.
 
 mod checks;
 mod keep;

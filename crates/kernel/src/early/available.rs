@@ -1,4 +1,22 @@
 //! Determines whether early failover is available.
+//!
+//! All of the following must hold. Otherwise a failover waits for the lease to expire.
+//!
+//! - `early_failover` and a synchronous mode are on, and the `sync` key names the leader and at
+//!   least one standby.
+//! - The cluster is not in maintenance mode, is not a standby cluster, and its DCS has not gone
+//!   back in time.
+//! - The DCS is not etcd v2, which cannot perform the takeover. Kubernetes needs two writes
+//!   (`crates/dcs/src/kubernetes/takeover.rs`).
+//! - The leader's member key exists. On Consul it is missing while the leader has no session.
+//! - Every member key has `pgherd_early_failover`.
+//! - There are at least three members, or two that both support challenges.
+//!
+//! A member publishes `pgherd_early_failover` only if its `synchronous_commit` waits for standbys
+//! and it runs PostgreSQL 13 or later. Minor releases that can skip the synchronous wait just after
+//! a start are excluded (docs/limitations.md). The member must also have read the `early_failover`
+//! setting, so that a partitioned leader is never replaced under rules that it does not know are in
+//! force.
 
 use crate::View;
 use alloc::string::{String, ToString};

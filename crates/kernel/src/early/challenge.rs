@@ -3,6 +3,11 @@
 //! A round is one write of the voter's heartbeat, and a read that shows it. Only consecutive prompt
 //! rounds count, so the leader's time to respond does not pass while the DCS is slow or the voter is
 //! frozen.
+//!
+//! A round begins every 0.3 s. Five consecutive rounds without a response confirm the failure, and
+//! so does a resignation. A round that takes over 0.6 s restarts the count and doubles the required
+//! number, so a slow DCS confirms nothing. Once the leader has responded, rounds take a second
+//! each.
 
 use core::time::Duration;
 use pgherd_types::{Instant, Settings, millis};

@@ -2,6 +2,10 @@
 //! suspects the leader challenges it: it keeps changing the heartbeat in its member key. A leader
 //! that is alive and reaches the DCS responds by changing its own.
 //!
+//! The heartbeat is the field `pgherd_heartbeat`. The leader also changes it when it loses contact
+//! with its voters. Every member key must have `pgherd_challenges`; otherwise only a majority can
+//! confirm a failure.
+//!
 //! Like the majority, a challenge only prevents needless failovers. Safety depends on the fencing
 //! votes and the takeover alone.
 

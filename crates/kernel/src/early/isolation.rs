@@ -10,6 +10,10 @@
 //! The server resumes once the DCS or the members rule out a takeover. If the lock is lost or the
 //! fence deadline passes, it is killed without having run again. Nothing else is reversible, stops
 //! readers and background workers too, and keeps a commit that waits for a standby invisible.
+//!
+//! A server that was killed at its fence deadline stays down until the DCS is reachable. If the
+//! member is still the leader then, the server restarts as a standby, because it may have
+//! unreplicated commits (docs/operate/durability.md).
 
 use super::available::{available, has_older_agent, is_available, supports_challenges};
 use super::memory::{EarlyStep, VOTER_PROBE_INTERVAL};

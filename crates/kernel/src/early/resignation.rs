@@ -1,15 +1,20 @@
 //! A leader whose agent responds is not suspected, even if it knows that its primary cannot serve.
-//! It therefore resigns in its response to the voters' probes, which they count as failed.
+//! It therefore resigns in its response to the voters' probes, which they count as failed. The
+//! response has the header `X-Pgherd-Resigned`. An agent of an older release ignores the header,
+//! and the failover then happens as without it.
 //!
 //! A resignation is only an input to failure detection, and needs neither the DCS nor the disk. It
 //! only saves time, so a leader that may have unreplicated commits waits for its lease instead, and
 //! keeps them if it recovers meanwhile.
 //!
-//! The leader withdraws it by rewriting the `sync` key, and is not promoted before then. A takeover
-//! compares the same revision, so only one of the two succeeds.
+//! While a resignation lasts, the leader leaves the `sync` key unchanged, because replacing a voter
+//! that has suspended replication would invalidate the votes. The leader withdraws the resignation
+//! by rewriting the `sync` key, and is not promoted before then. A takeover compares the same
+//! revision, so only one of the two succeeds.
 //!
 //! An outage of the DCS alone must not move the primary. A voter therefore accepts a resignation
-//! only after a read of the DCS, and not while it shares the outage.
+//! only after a read of the DCS, and not while it shares the outage. To leave time for the
+//! withdrawal, it accepts none for `retry_timeout` plus 3 s after its own DCS outage.
 
 use super::available::{has_successor, is_available};
 use crate::View;

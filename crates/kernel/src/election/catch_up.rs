@@ -1,6 +1,10 @@
-//! An election can require WAL that only an ineligible member has: for a quorum, or after a rollback
-//! of the DCS. The best candidate then streams it from that member, and wins afterwards. It also catches
-//! up from a member whose host has more defects, or that has asynchronous commits which would be lost.
+//! An election can require WAL that only an ineligible member has: for a quorum, or after a
+//! rollback of the DCS. The best candidate then streams it from that member, and wins afterwards.
+//! It also catches up from a member whose host has more defects, or that has asynchronous commits
+//! which would be lost.
+//!
+//! An asynchronous election limits the catch-up to ten seconds, but exceeds that limit while the
+//! lag bars the candidate.
 
 use crate::eligibility::facts::Facts;
 use crate::lineage::origin::is_unverified_primary;

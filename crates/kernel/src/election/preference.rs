@@ -1,9 +1,24 @@
 //! The order of preference among successors that have the same WAL.
 //!
+//! 1. The candidate of a pending switchover.
+//! 2. A member that has not just stepped down.
+//! 3. The member whose host has fewer defects, then the one with more safe logical replication
+//!    slots.
+//! 4. A member in the requested or the last leader's site, then the higher `failover_priority`.
+//! 5. The member that has replayed more WAL.
+//!
+//! The order reflects the cost of a wrong choice. Missing WAL is data loss, a missing slot forces a
+//! consumer to resynchronize, and priority is only a preference.
+//!
 //! An election, an early failover and a leader that chooses the candidate of a switchover all use
 //! this order. They know different facts, and a fact that is unknown for either member compares as
 //! equal. Members of different versions can therefore defer to each other, so every wait for a
 //! preferred member has a time limit.
+//!
+//! - An early failover does not know which member has stepped down, and of the slots only whether
+//!   all are safe. A lead in replay applies only above 16 MB.
+//! - A leader that chooses the candidate of a switchover to a site, or away from a Pod that is
+//!   being deleted, knows neither which member has stepped down nor the state of the slots.
 
 use crate::View;
 use core::cmp::Ordering;

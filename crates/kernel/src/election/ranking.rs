@@ -1,5 +1,14 @@
 //! Ranking of candidates by WAL position. Positions are compared by timeline first, then by LSN: a
 //! standby on an older timeline is behind, however much WAL it has on that timeline.
+//!
+//! A standby's position is the end of the WAL on its disk, not its replay position. For a standby
+//! that accepts no sessions, it is read from the files
+//! (`crates/postgres/src/observe/warm_standby.rs`). Candidates request positions with
+//! `GET /patroni?look=now`, because a published position can be `loop_wait` seconds old, and
+//! trusting it could lose commits.
+//!
+//! After a standby leader has handed over, all members that have reached its position count as
+//! equal, and they briefly wait for a candidate that is still catching up.
 
 use crate::{Reason, View, slots};
 use alloc::collections::BTreeSet;

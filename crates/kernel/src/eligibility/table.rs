@@ -1,5 +1,6 @@
-//! Every condition that prevents a promotion, whatever the positions of the other members are.
-//! `docs/inside/leader-election.md` is generated from this table.
+//! Every condition that prevents a promotion, whatever the positions of the other members are. The
+//! section "Eligibility for promotion" of `docs/inside/architecture.md` is generated from this
+//! table.
 
 use super::conditions::*;
 use super::facts::Facts;

@@ -7,6 +7,16 @@
 //! successor has the checkpoint, this node remains the leader. If the shutdown was killed, a failover
 //! replaces the crash recovery only if it loses no commit, or for an unresponsive server no more than
 //! `maximum_lag_on_failover`.
+//!
+//! - The leader first runs checkpoints (`checkpoint`), so that the shutdown checkpoint has little
+//!   to write.
+//! - The leader does not wait for the postmaster to exit, because archiving or unmapping a large
+//!   `shared_buffers` can take longer than all other phases.
+//! - The release compares the key's lease and revision, so a delayed duplicate cannot delete a lock
+//!   that has been acquired again. Until the DCS confirms the release or the lease expires,
+//!   PostgreSQL stays down, because another member may hold the lock.
+//! - After SIGTERM, the leader waits for a successor's confirmation only if PostgreSQL is still
+//!   archiving, because stopping a service should not depend on another node.
 
 use crate::leader::candidates::{CandidateCriteria, CandidateSearch, find, probe_again};
 use crate::leader::switchover::{clear, release_obstacle};

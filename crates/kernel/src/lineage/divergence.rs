@@ -1,6 +1,10 @@
 //! Detects whether the local WAL has diverged from the leader's history. The check uses the
 //! `history` key, never timeline numbers alone: a timeline that ended at position S is part of the
 //! leader's history exactly up to S (PostgreSQL manual, "Timelines").
+//!
+//! A standby is judged by the timeline that it has replayed. One that has replayed past a switch
+//! point still streams the next timeline, so `crates/postgres/src/observe/replay_past_fork.rs`
+//! queries the replayed timeline until it matches the received one.
 
 use super::Lineage;
 use super::origin::comparison;

@@ -2,8 +2,8 @@
 //! one. Streaming from it would overwrite the last local segment.
 //!
 //! One rule prevents that: a former primary whose promotion the history does not record gets no
-//! upstream until its WAL has been compared with the leader's. The data directory itself records
-//! that it was a primary, so the rule also holds after a restart.
+//! upstream until its WAL has been compared with the leader's. The content of `standby.signal`
+//! records that the data directory was a primary, so the rule also holds after a restart.
 
 use crate::View;
 use alloc::boxed::Box;

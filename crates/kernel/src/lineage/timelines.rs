@@ -1,9 +1,30 @@
 //! Chooses the ID of a new timeline, and records why it began.
 //!
+//! # Unique IDs
+//!
+//! At promotion, PostgreSQL increments the highest timeline ID that it knows. If pg1 is promoted to
+//! timeline 6 and fails before any standby learns of it, pg2 also chooses 6. When pg1 returns, it
+//! appears healthy although its data differs, and it could even win a later election.
+//!
+//! A leader therefore reserves the ID in the `timeline` key before it promotes. The write compares
+//! both the leader's lease and the key's revision. To make PostgreSQL skip IDs that were reserved
+//! earlier, the agent creates placeholder history files
+//! (`crates/postgres/src/data_dir/wal/timeline_files.rs`).
+//!
+//! - Patroni does not reserve IDs, so uniqueness is not guaranteed in a mixed cluster.
+//! - Neither does the source of a standby cluster, so the standby leader reserves every ID that it
+//!   sees in a member key. The promotion of a standby cluster also skips 16 IDs, which the source
+//!   may have used in failovers that no member has seen.
+//! - A DCS that was restored from a backup may have lost reservations, so a new leader skips every
+//!   ID that its agent has seen.
+//!
+//! # After a recovery of the managed store
+//!
 //! A database that a recovery of the managed store has left behind may return with a higher WAL
 //! position or timeline than the survivors had, and still lack every later commit. The cluster
 //! therefore continues only through a promotion, to a timeline above any that such a database may
-//! have used. That also makes it the latest timeline in a WAL archive.
+//! have used. That also makes it the latest timeline in a WAL archive. The promotion skips 32 IDs,
+//! or a multiple that differs for each survivor.
 //!
 //! A survivor may have diverged from a lost timeline that is in the WAL archive. PostgreSQL would
 //! refuse to start, so for this election the agent starts it on its own timeline. If the archive

@@ -22,6 +22,9 @@
 //! the ID of one of the leader's timelines, `pg_rewind` cannot find the fork. It has nothing to
 //! protect either, and is reinitialized under the same condition.
 //!
+//! The leader lists the last eight timelines that may be rewound by default in the `status` key,
+//! because an old primary may return several failovers later.
+//!
 //! A former primary stays stopped until the leader has finished its promotion and `history` is
 //! complete. A running standby is judged by the timeline of its newest WAL, because its control
 //! file can show an older one. The keys in etcd are not all updated together, so a standby is

@@ -1,5 +1,17 @@
 //! The evidence that the former primary accepts no more writes. No member takes the leader lock
 //! without it.
+//!
+//! `pgherd explain` on the new leader shows the evidence as the fact `fence_evidence`, with its
+//! age. It stays the same until another member holds the lock, or the agent restarts and has to
+//! find evidence again.
+//!
+//! Three kinds of evidence apply only to certain holders:
+//!
+//! - `lock_released`: on ZooKeeper, to a holder that runs Patroni.
+//! - `holder_stopped`: to a holder whose member key does not have `pgherd_may_be_leader`.
+//! - `connections_refused`: to a holder that runs Patroni or has announced its shutdown. For
+//!   another holder, refused connections on the REST and PostgreSQL ports prove nothing: a firewall
+//!   can reject connections, and a backend can outlive its postmaster.
 
 use strum::IntoStaticStr;
 

@@ -7,7 +7,18 @@
 //!
 //! Few adapters can report why a key disappeared. So every other member reads the remaining time of
 //! the leader's lease, and reads it again just before that time is over. This needs nothing from
-//! the leader, which may run Patroni or an older release, and it writes nothing to the DCS.
+//! the leader, which may run Patroni or an older release, and it writes nothing to the DCS. A
+//! heartbeat key would also work, but would add a write to every renewal and make the primary
+//! depend on free space in etcd.
+//!
+//! The start of the election depends on how the key disappears:
+//!
+//! - As predicted by a reading that is at most 3 s old, with no DCS outage since: immediately.
+//! - Earlier than predicted: after `ttl`, or on evidence that the old primary has stopped
+//!   (`election::former_primary`).
+//! - Without a recent reading, as after a start or a DCS outage, or in the same read that shows a
+//!   new timeline: likewise. The `status` key then names the last primary. If that key is outdated,
+//!   every known member may be a primary.
 
 use crate::state::fence_evidence::FenceEvidence;
 use crate::state::requests::{REQUEST_RETRY_INTERVAL, TrackedRequest};

@@ -4,7 +4,7 @@
 //! before the renewal is sent. The node relies on it until `stop_at = sent_at + ttl - margin`, when
 //! PostgreSQL gets an immediate shutdown. At `kill_at = stop_at + margin / 2` every server process
 //! is killed. The other half of the margin covers the kill itself, scheduling delays and clock
-//! drift.
+//! drift. The margin is always less than half of `ttl`.
 
 use core::time::Duration;
 use pgherd_types::{FenceOrder, Instant, LeaseGrant, millis};

@@ -9,8 +9,8 @@
 //!
 //! **The rule.** `synchronous_standby_names` contains a standby's real name only once the standby
 //! is known not to have diverged. Until then, the name is *pending*: it is written as a placeholder
-//! ([`StandbyNames::pending`]). For the planner this is a listed standby that has not connected, so
-//! the quorum guarantee needs no further argument.
+//! ([`StandbyNames::pending`]), such as `__pgherd_pending__pg3`. For the planner this is a listed
+//! standby that has not connected, so the quorum guarantee needs no further argument.
 //!
 //! **The evidence** is `switch point < replay_lsn <= sent_lsn` in one row of `pg_stat_replication`.
 //! The standby has then replayed a record after the switch point that this server could send. On a

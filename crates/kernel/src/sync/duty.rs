@@ -3,7 +3,8 @@
 //! Steps are serialized. Nothing is planned while a write of the `sync` key or a change of
 //! `synchronous_standby_names` is pending, or until a read of the DCS and a poll of PostgreSQL
 //! reflect the previous step. The exception is the step that releases the commits after the key was
-//! emptied, which does not depend on the DCS.
+//! emptied, which does not depend on the DCS: no other member could take over from a leader whose
+//! commits stay blocked.
 //!
 //! Before a planned stop, a standby requests its removal, and the leader selects a replacement if
 //! there is one. The standby stops when it is in neither the key nor the parameter, or after twice

@@ -4,7 +4,7 @@
 //! The `sync` key guarantees that at most `quorum` voters lack an acknowledged commit, so every
 //! commit needs an acknowledgement from one of any `quorum + 1` voters. While that many have
 //! suspended replication, the old leader cannot acknowledge new commits, and each commit that it
-//! ever acknowledged is on one of them (docs/inside/early-failover.md).
+//! ever acknowledged is on one of them (`crate::early`).
 
 use super::plan::{KeyWrite, key_write_of};
 use alloc::collections::BTreeMap;

@@ -1,5 +1,5 @@
 //! Prepares a promotion so that the new primary is synchronous from its first commit. The order is
-//! `synchronous_standby_names`, then the `sync` key, then the promotion.
+//! `pre_promote`, then `synchronous_standby_names`, then the `sync` key, then the promotion.
 //!
 //! The key names the new primary **before** the promotion, even in mode `quorum`, where Patroni
 //! writes it one cycle later. Comparing the revision on which the election was based stops a second
@@ -7,6 +7,14 @@
 //! for three reasons: this node won under the old key, so it has every acknowledged commit; the new
 //! key guarantees more than the old one only about members that have all WAL of this node; and
 //! PostgreSQL waits for as many of them as that guarantee requires.
+//!
+//! If the winner fails after that write, the members that it has removed from the key are
+//! ineligible, because they cannot know whether it was promoted.
+//!
+//! After a clean shutdown in mode `on`, a standby whose member key shows the same WAL as the
+//! winner's has every commit too. It replaces the former primary in the key, so that the first
+//! commits need not wait for that server's restart. The promotion waits up to 0.2 s for such a
+//! member key.
 //!
 //! The first commits wait for a standby whenever one is known to be alive, and for one in a
 //! preferred site if possible. [`super::grace`] limits that wait, except in strict mode, and

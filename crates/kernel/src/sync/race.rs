@@ -1,5 +1,15 @@
 //! Determines which members may compete for the leader lock in a synchronous mode.
 //!
+//! In mode `on`, the members in the key may be promoted. If all of them are ineligible or have no
+//! member key, so may any member with at least as much WAL as one of them. In mode `quorum`, a
+//! candidate must find `quorum` other members of the key with no more WAL than its own. One of
+//! these `quorum + 1` members has each acknowledged commit, so the candidate has them all.
+//!
+//! - The leader key is created only if the `sync` key is unchanged since the election was
+//!   evaluated.
+//! - Replication lag does not disqualify a member that has every commit.
+//! - A former primary with less WAL than it published is neither a candidate nor counted.
+//!
 //! The key applies as written, regardless of the configured mode: a quorum still requires votes
 //! after a switch to mode `on`. If the key is unreadable or has disappeared, the last valid key
 //! still applies.

@@ -6,6 +6,11 @@
 //! has reached the safe position is **proven** for as long as it keeps the same connection.
 //! (Patroni tracks this by name and across changes, so one of several quorum standbys could win
 //! alone without a commit that only another one had.)
+//!
+//! A proof is thus valid for one connection and one value of the parameter. Under
+//! `ANY 1 (pg2, pg3)`, a commit may exist only on pg3. If pg3 fails, pg2 must catch up again even
+//! if it was current earlier. A restarted agent discards all proofs, and rewrites the key unchanged
+//! to invalidate its predecessor's delayed writes.
 
 use alloc::collections::BTreeMap;
 use pgherd_types::{Lsn, StandbyNames, SyncName, SyncNames, SyncSettings};

@@ -69,7 +69,7 @@ impl<T: Ord + Clone> Waits<T> {
     /// The effective value during a reload. Walsenders reload `synchronous_standby_names` one at a
     /// time. Until all have read `next`, a walsender with the smaller number may release a commit
     /// on the acknowledgement of a standby that is newly listed or still listed
-    /// (docs/inside/synchronous-replication.md).
+    /// (`sync::plan`).
     pub fn during_reload(&self, next: &Self) -> Self {
         if self.names.is_empty() || next.names.is_empty() {
             return next.clone();

@@ -1,4 +1,5 @@
-//! Runs the planner of several agents against a model of etcd, under random faults.
+//! Runs the planner of three or five agents against a model of etcd, under random faults. In that
+//! model, outdated members can be elected.
 //!
 //! Agents act on facts that are already out of date, and are killed before, during and after any
 //! action. Machines lose power, their disks or the network. Requests to etcd are delayed, and

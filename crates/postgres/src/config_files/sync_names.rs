@@ -8,6 +8,9 @@
 //! - The checkpointer maintains a flag that decides whether commits wait at all. During a
 //!   checkpoint it reads the configuration files only when it pauses, and a fast checkpoint has no
 //!   pauses.
+//!
+//! The agent must be the only writer of the parameter. It keeps the value in a separate file that
+//! survives restarts, and overrides any user setting, including one in `postgresql.auto.conf`.
 
 use crate::config_files::config_paths::ConfigPaths;
 use crate::config_files::reload::{Reload, reload_config, rewrite_in_background};

@@ -12,6 +12,11 @@
 //! 3. The postmaster may still have a pending request to start a WAL receiver. It handles that
 //!    request before it accepts the second of two consecutive connections. If a receiver has
 //!    started, it is terminated and this step is repeated.
+//!
+//! Replay is neither paused nor resumed. Paused replay delays the proof by up to a second. Replay
+//! that waits for `restore_command` delays the proof until the wait ends, and
+//! `ALTER SYSTEM SET application_name` prevents it. After 5 s the voter gives up without reporting
+//! a position, and retries later.
 
 use crate::config_files::reload::{self, Reload};
 use crate::config_files::{self, Recovery};
