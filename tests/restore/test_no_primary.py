@@ -109,7 +109,8 @@ def incident(shared_cluster: InitCluster) -> Incident:
 
 
 def test_the_page_names_only_existing_reasons() -> None:
-    known = (REPOSITORY / "docs/reference/reasons.md").read_text()
+    reference = (REPOSITORY / "docs/reference/conditions.md").read_text()
+    (known,) = re.findall(r"<!-- generated: reasons -->(.*)<!-- end of generated: reasons -->", reference, re.DOTALL)
     assert [reason for reason in re.findall(r"`[A-Z][a-z]\w+`", TEXT) if reason not in known] == []
 
 
