@@ -17,7 +17,8 @@ from manual.reader import STATE_TIMEOUT, Reader
 from .cluster import INIT, PGHERD, application, create_cluster, install, wait_ok, writing
 from .packages import CONFIG
 
-MEMBERS, SECRETS, SITES = (f"docs/operate/{name}.md" for name in ("members", "secrets", "standby-clusters"))
+MEMBERS, SECURITY, SITES = (f"docs/operate/{name}.md" for name in ("members", "security", "standby-clusters"))
+ROTATION = "## Rotating secrets"
 ADOPTION, WAY_BACK = "docs/start/adopting-a-server.md", "## Returning to a standalone server"
 
 
@@ -59,7 +60,7 @@ def test_rotating_the_secrets_and_changing_the_networks(reader: Reader, new_serv
     pg4.check("systemctl stop pgherd")
     wait_until("pg4 has left the list", lambda: "pg4" not in pg1.check(f"{PGHERD} list -f tsv"), STATE_TIMEOUT, 1)
     with writing(dsn) as writer:
-        reader.follow(SECRETS)
+        reader.follow(SECURITY, after=ROTATION)
         assert not writer.failures
         dsn = application(pg1, scratch_dir)
         # Automation may repeat the first token, which must not bring the old secrets back.
@@ -68,7 +69,7 @@ def test_rotating_the_secrets_and_changing_the_networks(reader: Reader, new_serv
         reader.run("pg4", "pgherd init --join --update-secrets && systemctl restart pgherd")
         wait_ok(pg1, 3)
 
-        reader.follow("docs/operate/security.md")
+        reader.follow(SECURITY, before=ROTATION)
         wait_until("the network is locked out", lambda: "pg_hba.conf rejects" in connection_error(dsn))
         wait_ok(pg1, 3)
         pg1.check(f"{PGHERD} edit-config --allow 10.0.0.128/25 --force")
