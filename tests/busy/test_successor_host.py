@@ -138,7 +138,8 @@ def test_the_procedure_for_an_operating_system_upgrade(cluster) -> None:
         node.start()
         cluster.assert_recovers()
 
-    page = (REPOSITORY / "docs/operate/host-differences.md").read_text()
+    page = (REPOSITORY / "docs/operate/upgrades.md").read_text()
+    procedure = page.split("\n## Upgrading the operating system\n")[1].split("\n## ")[0]
     primary = cluster.bootstrap(**SHORT_TTL)
     (standby,) = cluster.others(primary)
     primary.query("CREATE DATABASE shop TEMPLATE template0 LOCALE 'en_US.utf8'")
@@ -148,11 +149,11 @@ def test_the_procedure_for_an_operating_system_upgrade(cluster) -> None:
     cluster.wait_for_problem(primary, "host_unfit", standby)
     assert "collation en_US.utf8 2.99" in cluster.cli("switchover", "--force").stdout
 
-    result = cluster.cli(*re.search(r"sudo -u postgres pgherd (switchover .*)", page)[1].split())
+    result = cluster.cli(*re.search(r"sudo -u postgres pgherd (switchover .*)", procedure)[1].split())
     assert "these indexes: public.customers_pkey, public.customers_tags_key, public.late;" in result.stderr, result
     assert cluster.wait_for_writes() is standby
     cluster.wait_for_problem(standby, "primary_host_unfit", standby)
-    for statement in re.search(r"```sql\n(.*?)```", page, re.DOTALL)[1].strip().splitlines():
+    for statement in re.search(r"```sql\n(.*?)```", procedure, re.DOTALL)[1].strip().splitlines():
         standby.query(statement, dbname="shop")
     cluster.cli("reload", cluster.scope, "--force").check_returncode()
     cluster.wait_for_problem(standby, "host_unfit", primary)
