@@ -211,7 +211,7 @@ fn metrics() {
         table(&["metric", "description"], rows)
     };
     expect(
-        "docs/reference/metrics.md",
+        "docs/operate/monitoring.md",
         &[
             ("patroni metrics", with_prefix("patroni")),
             ("pgherd metrics", with_prefix("pgherd")),
@@ -277,7 +277,7 @@ fn reasons() {
         .collect();
     rows.sort_by_key(|row| row[0].replace('`', ""));
     expect(
-        "docs/reference/reasons.md",
+        "docs/reference/conditions.md",
         &[("reasons", table(&["id", "meaning"], rows))],
     );
 }
@@ -389,7 +389,7 @@ fn eligibility() {
     ];
     let rows = pattern.captures_iter(&source).map(row);
     expect(
-        "docs/inside/leader-election.md",
+        "docs/concepts/failover.md",
         &[("eligibility", table(&header, rows))],
     );
 }

@@ -81,7 +81,6 @@ fn assert_all(problem: &str, names: &Names, is_valid: impl Fn(&str) -> bool) {
 fn configuration_keys() {
     let pages = [
         "configuration",
-        "configuration-postgresql",
         "dynamic-configuration",
     ];
     let pages: String = pages
@@ -160,7 +159,7 @@ fn metric_references() {
     for path in [
         "config/prometheus/alerts.yml",
         "config/grafana/pgherd.json",
-        "docs/reference/metrics.md",
+        "docs/operate/monitoring.md",
     ] {
         let used = find(
             r"\b((?:patroni|pgherd)_[a-z_]*?[a-z])(?:_bucket)?\b",
@@ -210,7 +209,7 @@ fn reasons() {
             r#"\n    (?:#\[strum\(serialize = ")?(\w+)(?:"\)\]\n)?"#,
             variants
         ),
-        rows(&read("docs/reference/reasons.md"), "id")
+        rows(&read("docs/reference/conditions.md"), r"id \| meaning")
     );
 }
 

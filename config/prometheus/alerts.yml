@@ -172,7 +172,7 @@ groups:
         annotations:
           summary: "The latest backup of cluster {{ $labels.scope }} has found damaged pages on the primary"
           remedy: "`pgherd status` names the file, and the clean backup that is retained. Switch over, reinitialize the damaged member, and run `pgherd backup --full`."
-          runbook: "docs/reference/backups.md#damaged-pages-and-retention"
+          runbook: "docs/operate/backups.md#damaged-pages-and-retention"
 
       - alert: PgherdBackupProblem
         expr: pgherd_backup_problem{problem!="backup_damaged"} == 1
@@ -295,7 +295,7 @@ groups:
         annotations:
           summary: "The REST certificate of {{ $labels.name }} ({{ $labels.scope }}) expires in {{ $value | humanizeDuration }}"
           remedy: "Replace the files of restapi.certfile and restapi.keyfile, then run `pgherd reload`."
-          runbook: "docs/operate/rest-api-certificates.md#your-own-certificates"
+          runbook: "docs/operate/security.md#your-own-certificates"
 
       - alert: PostgresFailedOver
         expr: max by (scope) (increase(pgherd_failovers_total[10m])) > 0

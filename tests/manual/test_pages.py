@@ -31,7 +31,7 @@ def sql(statement: str) -> str:
 
 @pytest.mark.smoke
 def test_readme_has_only_commands_from_other_pages() -> None:
-    known = {command for page in (QUICKSTART, "docs/start/assessing-a-patroni-cluster.md", "CONTRIBUTING.md") for command in pages.commands(page)}
+    known = {command for page in (QUICKSTART, "docs/start/migrating-from-patroni.md", "CONTRIBUTING.md") for command in pages.commands(page)}
     assert [command for command in pages.commands("README.md") if command not in known] == []
 
 
@@ -84,7 +84,7 @@ def test_manual_major_upgrade(reader: Reader) -> None:
     """The installed version stands in for both the old and the new one."""
     _, pause, stop, upgrade, configure, start, analyze = (
         re.sub(r"/usr/lib/postgresql/\d+/bin", str(postgres_bin_dir()), script)
-        for script in pages.scripts("docs/operate/manual-major-upgrade.md", "## Running pg_upgrade")
+        for script in pages.scripts("docs/operate/major-upgrade.md", "## Upgrading manually with pg_upgrade")
     )
     reader.follow(QUICKSTART, before="## Performing a switchover")
     reader.run("pg1", sql("CREATE TABLE kept AS SELECT 'before the upgrade'"))

@@ -1,4 +1,4 @@
-//! Backups and point-in-time recovery with pgBackRest (docs/reference/backups.md).
+//! Backups and point-in-time recovery with pgBackRest (docs/operate/backups.md).
 //!
 //! - `stanza` prepares the repository, and `survey` inspects it.
 //! - `archiver` watches the primary's archiver, and `backlog` archives what that has left.

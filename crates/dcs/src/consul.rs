@@ -1,4 +1,4 @@
-//! The client for Consul (docs/operate/consul.md).
+//! The client for Consul (docs/operate/external-etcd.md).
 //!
 //! Keys, values and sessions are those of Patroni. A session alone cannot fence a primary: it ends
 //! at once if its node leaves the catalog, and a deposed Consul leader may confirm its renewal. A

@@ -1,4 +1,4 @@
-//! The client for etcd's legacy v2 API (docs/reference/etcd-keys.md).
+//! The client for etcd's legacy v2 API (docs/reference/files.md).
 //!
 //! This API has neither leases nor transactions. `lease_state` maps the emulated leases of
 //! `crate::emulated_lease` to its keys. A condition can check only the index of the key being

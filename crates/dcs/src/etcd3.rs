@@ -1,4 +1,4 @@
-//! The client for etcd's v3 API, which uses the JSON gateway (docs/reference/etcd-keys.md).
+//! The client for etcd's v3 API, which uses the JSON gateway (docs/reference/files.md).
 //!
 //! It requires etcd 3.3 or later, because earlier versions cannot compare a key's lease in a
 //! transaction, and that comparison is what prevents a deposed leader from writing.

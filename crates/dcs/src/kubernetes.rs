@@ -1,4 +1,4 @@
-//! The client for the Kubernetes API (docs/reference/etcd-keys.md).
+//! The client for the Kubernetes API (docs/reference/files.md).
 //!
 //! The API has neither leases nor transactions. The adapter presents the annotations of four
 //! objects and of the Pods as keys with revisions and leases, and times the leases itself.

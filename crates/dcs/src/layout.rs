@@ -1,4 +1,4 @@
-//! Where each key of a cluster lives: `/<namespace>/<scope>/…` (docs/reference/etcd-keys.md).
+//! Where each key of a cluster lives: `/<namespace>/<scope>/…` (docs/reference/files.md).
 
 use pgherd_types::MemberName;
 

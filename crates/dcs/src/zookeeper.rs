@@ -1,4 +1,4 @@
-//! The client for ZooKeeper 3.6 and later (docs/operate/zookeeper.md).
+//! The client for ZooKeeper 3.6 and later (docs/operate/external-etcd.md).
 //!
 //! Nodes and values are those of Patroni. A lease is a session, and its keys are ephemeral nodes.
 //! Any request keeps a session alive, so a lease's session carries only renewals and the creation

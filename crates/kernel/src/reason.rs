@@ -1,7 +1,7 @@
 //! The reason for each decision, as shown in the log, the REST API and `pgherd explain`.
 //!
-//! The first sentence of each variant's comment becomes its row in `docs/reference/reasons.md`, so
-//! it is written for operators.
+//! The first sentence of each variant's comment becomes its row in `docs/reference/conditions.md`,
+//! so it is written for operators.
 
 mod message;
 

@@ -1,6 +1,5 @@
 //! Every condition that prevents a promotion, whatever the positions of the other members are. The
-//! section "Eligibility for promotion" of `docs/inside/architecture.md` is generated from this
-//! table.
+//! list of these conditions in `docs/concepts/failover.md` is generated from this table.
 
 use super::conditions::*;
 use super::facts::Facts;

@@ -464,16 +464,13 @@ fn documented(page: &str, section_of: impl Fn(&str) -> String) -> Vec<(String, b
 
 #[test]
 fn every_documented_key_has_a_case_that_agrees_with_the_manual() {
-    let general = documented("docs/reference/configuration.md", |heading| match heading {
+    let keys = documented("docs/reference/configuration.md", |heading| match heading {
         "Top level" => String::new(),
         "events" => "events.webhooks.".to_owned(),
         section => format!("{section}."),
     });
-    let postgresql = documented("docs/reference/configuration-postgresql.md", |_| {
-        "postgresql.".to_owned()
-    });
     let cases = cases();
-    for (key, needs_restart) in general.into_iter().chain(postgresql) {
+    for (key, needs_restart) in keys {
         let case = cases.iter().find(|case| case.key == key);
         assert_eq!(
             case.map(|case| case.needs_restart),
