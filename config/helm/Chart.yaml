@@ -1,4 +1,4 @@
 apiVersion: v2
 name: pgherd
 description: PostgreSQL with automatic failover
-version: 1.1.0
+version: 1.2.0
