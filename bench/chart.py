@@ -1,4 +1,4 @@
-"""Draws the README's chart of write downtime from the tables in docs/reference/performance.md."""
+"""Draws the chart of write downtime in docs/reference/performance.md from the tables of that page."""
 
 import argparse
 import sys
@@ -14,7 +14,7 @@ from harness.products import PATRONI, PGHERD
 
 IMAGE = REPOSITORY / "docs/images/downtime.svg"
 TITLE = "Write downtime through HAProxy"
-# The two lines of each caption, by the name of the outage or layout. The README quotes only these rows.
+# The two lines of each caption, by the name of the outage or layout.
 CAPTIONS = {
     "init_switchover": ("Planned switchover", "three databases"),
     "large_postgres": ("PostgreSQL crashes", "2 GB of WAL to replay"),

@@ -213,6 +213,33 @@ fn reasons() {
     );
 }
 
+fn has_heading(page: &str, anchor: &str) -> bool {
+    let anchor_of = |heading: &str| {
+        let words = heading.trim_start_matches('#').trim().to_lowercase();
+        let is_kept = |c: &char| c.is_alphanumeric() || "-_".contains(*c);
+        String::from_iter(words.replace(' ', "-").chars().filter(is_kept))
+    };
+    let mut headings = page.lines().filter(|line| line.starts_with('#'));
+    headings.any(|heading| anchor_of(heading) == anchor)
+}
+
+#[test]
+fn published_links() {
+    let link = r"\b(docs/[\w/-]+\.md(?:#[\w-]+)?)";
+    let published = find(link, &read("tests/published_links.txt"));
+    assert_all("broken published links", &published, |link| {
+        let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
+        let page = read(path);
+        anchor.is_empty() || has_heading(&page, anchor)
+    });
+    let shipped = String::from_iter(files("config/").iter().map(|path| read(path)));
+    assert_all(
+        "add to tests/published_links.txt",
+        &find(link, &(shipped + &code("(src|web)/.*"))),
+        |link| published.contains(link),
+    );
+}
+
 #[test]
 fn files_and_links() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -221,17 +248,6 @@ fn files_and_links() {
     let directories = "docs|bench|tests|crates|actors|web|src|scripts|config";
     let path_pattern =
         format!(r"(?:^|[^\w/.:<>$}}~*-])((?:\.\./)*(?:{directories})/[\w./*-]*\w|[\w./-]+\.md)\b");
-    let anchor = |heading: &str| {
-        let heading = heading
-            .trim_start_matches('#')
-            .trim()
-            .to_lowercase()
-            .replace(' ', "-");
-        heading
-            .chars()
-            .filter(|c| c.is_alphanumeric() || "-_".contains(*c))
-            .collect::<String>()
-    };
     let mut missing = Vec::new();
     for path in files("")
         .into_iter()
@@ -257,9 +273,7 @@ fn files_and_links() {
             } else {
                 file.parent().unwrap().join(page)
             };
-            let text = fs::read_to_string(page).unwrap_or_default();
-            text.lines()
-                .any(|line| line.starts_with('#') && anchor(line) == heading)
+            has_heading(&fs::read_to_string(page).unwrap_or_default(), heading)
         };
         let names = find(&path_pattern, &lines.join("\n"))
             .into_iter()
