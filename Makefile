@@ -121,7 +121,7 @@ $(addprefix prepare-,busy chaos disks hosts kubelets large managed manual net sm
 $(addprefix prepare-,compat monitoring restore stores upgrade watchdog api soak ui): $(call built,build)
 $(addprefix prepare-,$(SYSTEM_SUITES)): prepare-%:
 	sh scripts/test-system $* --install
-prepare-hosts: old-package
+prepare-hosts prepare-kubelets: old-package
 prepare-packages prepare-image: portable-x86_64
 prepare-packages: $(if $(filter-out portable,$(PART)),,portable-aarch64)
 prepare-packages prepare-image prepare-install:
@@ -139,6 +139,7 @@ test-binaries: deps
 
 old-package:
 	sh scripts/install-deps dpkg-dev
+	CARGO="$(CARGO)" sh scripts/old-package 1.0.0
 	CARGO="$(CARGO)" sh scripts/old-package
 
 test-default test-extended test-slow: test-%:

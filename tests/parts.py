@@ -92,7 +92,7 @@ GATE = (
     smoke("scripts", source=Source.EVERYTHING),
     # The likeliest failures come first.
     named("slow.servers"),
-    system("hosts.release", "release.test_upgrade[previous]"),
+    system("hosts.release", "release"),
     Part("chaos.slow", {"PROFILE": "slow", "INIT": "default", "MINUTES": 4, "SEED": 1}, Share.CORE),
     system("hosts.routine", "routine.test_replacing_all_servers", "routine.test_rotating_the_secrets_and_changing_the_networks"),
     Part("chaos.witness", {"INIT": "default", "DATABASES": 2, "MINUTES": 4, "SEED": 2}, Share.CORE),

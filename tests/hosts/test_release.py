@@ -34,6 +34,8 @@ def test_upgrade(reader: Reader, new_server: NewServer, scratch_dir: Path, relea
         assert not writer.failures
         pg1.check(f"{PGHERD} backup verify && {PGHERD} backup && {INIT} {OPTIONS}")
         change_configuration(reader)
+        adopt_new_defaults(reader)
+        use_fleet_commands(reader)
         replace_member(reader, new_server)
         pg1.check(f"{PGHERD} rotate --force && {PGHERD} dsn --application --next && {PGHERD} rotate --confirm --force")
         wait_ok(pg1)
@@ -42,6 +44,7 @@ def test_upgrade(reader: Reader, new_server: NewServer, scratch_dir: Path, relea
     pg1.run("sudo pgherd doctor --bundle")
     pg1.check(f"tar -tf pgherd-report.tar && {PGHERD} backup && {PGHERD} backup verify")
     add_second_site(reader, new_server)
+    add_second_cluster(pg1)
 
 
 def upgrade(reader: Reader) -> None:
@@ -83,6 +86,31 @@ def change_configuration(reader: Reader) -> None:
     wait_ok(pg1)
 
 
+def adopt_new_defaults(reader: Reader) -> None:
+    pg1, pg3 = reader.servers["pg1"], reader.servers["pg3"]
+    steps = (REPOSITORY / "docs/operate/upgrades.md").read_text().split("### Upgrading from 1.1")[1]
+    pg1.check(f"{steps.split('```sh')[1].split('```')[0].strip()} --force")
+    wait_until("the standbys are prewarmed", lambda: "working set" in pg1.check(f"{PGHERD} status"), STATE_TIMEOUT, 1)
+    wait_until("the slots have a WAL budget", lambda: pg1.sql("SHOW max_slot_wal_keep_size") != "-1")
+    pg1.check(f"{PGHERD} reinit demo pg3 --force --wait")
+    assert "using repository" in pg3.check("journalctl -u pgherd")
+    wait_ok(pg1)
+
+
+def use_fleet_commands(reader: Reader) -> None:
+    pg1, pg2 = reader.servers["pg1"], reader.servers["pg2"]
+    for command in ("pause --wait", "resume --wait", "switchover --candidate pg2 --force"):
+        pg1.check(f"{PGHERD} {command} && {PGHERD} {command} --if-needed")
+    wait_ok(pg1)
+    assert "user=root@pg1" in "".join(server.check(f"{PGHERD} events --type request") for server in reader.servers.values())
+    assert "fence_evidence" in pg2.check(f"{PGHERD} explain")
+    assert "with 2 replicas" in pg1.check("cd / && sudo -u nobody pgherd status --url http://localhost:8008")
+    assert len(json.loads(pg1.check("curl -s localhost:8008/targets"))) == 3
+    pg1.check(f"PGPASSWORD=$({PGHERD} password superuser) psql -h 10.0.0.2 -U postgres -c 'SELECT 1'")
+    pg1.check(f"{PGHERD} switchover --candidate pg1 --force")
+    wait_ok(pg1)
+
+
 def replace_member(reader: Reader, new_server: NewServer) -> None:
     pg1 = reader.servers["pg1"]
     pg1.check(f"{PGHERD} member drain pg1 && {PGHERD} member undrain pg1")
@@ -100,3 +128,9 @@ def add_second_site(reader: Reader, new_server: NewServer) -> None:
     reader.run("pg1", f"{PGHERD} join-token --standby-cluster pg5=10.0.0.5")
     reader.run("pg5", "pgherd init --join && systemctl start pgherd")
     wait_until("the second site streams", lambda: pg5.sql("SELECT status FROM pg_stat_wal_receiver") == "streaming", STATE_TIMEOUT, 1)
+
+
+def add_second_cluster(server: Server) -> None:
+    server.check("pgherd init --scope orders --members pg1=10.0.0.1 --memory 256MB && systemctl start pgherd@orders")
+    wait_until("the second cluster has a primary", lambda: "port=5433" in server.check(f"{PGHERD} dsn orders"), STATE_TIMEOUT, 1)
+    assert [line.split()[0] for line in server.run(f"{PGHERD} status --all").output.splitlines()[-2:]] == ["demo", "orders"]

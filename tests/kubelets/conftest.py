@@ -9,19 +9,27 @@ from .cluster import IMAGE, Hosts, Release, run
 
 # Its Containerfile and manifests must remain upgradable.
 VERSION_1_0 = "94440b06"
+# The first release with a chart.
+VERSION_1_1 = "95a36495"
 
 
 def build_images(cache: Path, home: Path, program: Path) -> None:
-    """The image `1`, and `0` from the Containerfile of version 1.0. Both have the binary under test."""
+    """The image `1`, and `0` from the Containerfile of version 1.0, have the binary under test. `1.1` is that release."""
     run("strip", "-o", home / "pgherd", program)
     package = run("sh", "scripts/package", "deb", home / "pgherd", CARGO_TARGET_DIR=home, DPKG_DEB_COMPRESSOR_TYPE="none")
     run("sh", "-c", f"git archive --prefix=old/ {VERSION_1_0} config scripts/image | tar -xC {home}")
+    run("sh", "-c", f"git archive --prefix=1.1/ {VERSION_1_1} config scripts/image | tar -xC {home}")
+    images = {
+        "0": (home / "old/scripts/image", package),
+        "1": ("scripts/image", package),
+        "1.1": (home / "1.1/scripts/image", run("sh", "scripts/old-package", "1.1.0")),
+    }
     buildah = f"unshare --mount buildah --root {cache}/layers --runroot {cache}/run --storage-driver overlay"
     if "localhost/debian" not in run(*buildah.split(), "images"):
         run("sh", "-ec", f"new=$({buildah} from scratch); {buildah} add $new {cache}/base /; {buildah} commit --rm $new localhost/debian")
-    for tag, script in enumerate([home / "old/scripts/image", "scripts/image"]):
+    for tag, (script, deb) in images.items():
         options = ["--layers", "--isolation=chroot", "--build-arg=BASE=localhost/debian", f"--tag={IMAGE}:{tag}"]
-        run("sh", script, package, *options, BUILDER=f"{buildah} build")
+        run("sh", script, deb, *options, BUILDER=f"{buildah} build")
         run(*buildah.split(), "push", "--disable-compression", f"{IMAGE}:{tag}", f"oci-archive:{home}/images/{tag}.tar:{IMAGE}:{tag}")
     run(*buildah.split(), "rmi", "--prune")
 

@@ -8,7 +8,7 @@ from harness.wait import wait_until
 from manual import pages
 from restore.s3 import SECRET, s3_repository
 
-from .cluster import CONTROL_ADDRESS, IMAGE, PAGE, wait_for_commit
+from .cluster import CONTROL_ADDRESS, IMAGE, PAGE, run, wait_for_commit
 
 pytestmark = pytest.mark.scenario
 
@@ -152,6 +152,27 @@ class TestDisasterRecovery:
             follow("Recovering from a backup", 1)
             release.wait_ok()
             release.assert_has(writer)
+
+
+class TestPreviousChart:
+    def test_upgrade_from_version_1_1(self, release, hosts):
+        def versions():
+            return {release.sh(f"kubectl exec demo-{number} -- pgherd --version").split()[-1] for number in range(3)}
+
+        release.sh(f"helm install demo {hosts.home}/1.1/config/helm --set image={IMAGE}:1.1 --wait")
+        release.wait_ok()
+        assert versions() == {"1.1.0"}
+        secrets = release.secret("demo-passwords")
+        with release.writing("the chart is upgraded"):
+            release.follow("Upgrading and scaling")
+            release.wait_ok()
+            assert versions() == {run("sh", "scripts/version")}
+            release.pgherd("edit-config --force -s prewarm_standbys=true")
+            wait_until("the standbys are prewarmed", lambda: "working set" in release.pgherd("status"), 120, 2)
+            release.pgherd("switchover --force")
+            release.wait_ok()
+        assert release.secret("demo-passwords") == secrets
+        assert release.pgherd("password superuser") == secrets["superuser"]
 
 
 class TestPlainManifests:
