@@ -104,7 +104,7 @@ def use_fleet_commands(reader: Reader) -> None:
     wait_ok(pg1)
     assert "user=root@pg1" in "".join(server.check(f"{PGHERD} events --type request") for server in reader.servers.values())
     assert "fence_evidence" in pg2.check(f"{PGHERD} explain")
-    assert "with 2 replicas" in pg1.check("cd / && sudo -u nobody pgherd status --url http://localhost:8008")
+    assert "with 2 replicas" in pg1.check("cd / && sudo -u daemon pgherd status --url http://localhost:8008")
     assert len(json.loads(pg1.check("curl -s localhost:8008/targets"))) == 3
     pg1.check(f"PGPASSWORD=$({PGHERD} password superuser) psql -h 10.0.0.2 -U postgres -c 'SELECT 1'")
     pg1.check(f"{PGHERD} switchover --candidate pg1 --force")
