@@ -2,6 +2,7 @@
 
 use super::resignation::{BlockedRecovery, await_synchronous_walsender};
 use super::*;
+use crate::scenario::await_early_failover;
 use crate::status::await_status;
 use crate::store::{await_all_voters, power_off, prepare, start_all};
 
