@@ -292,8 +292,11 @@ impl Fence {
     /// Stops or kills PostgreSQL if that is due. Returns when to check again.
     fn act(&mut self, order: FenceOrder) -> Option<Instant> {
         let due = order.due(pgherd_clock::boottime());
-        let stopped =
-            std::mem::replace(&mut self.stopped, !matches!(due, FenceDue::Nothing { .. }));
+        let is_due = !matches!(due, FenceDue::Nothing { .. });
+        let stopped = std::mem::replace(&mut self.stopped, is_due);
+        if is_due && !stopped {
+            self.fencer.expect_exit();
+        }
         match due {
             FenceDue::Nothing { until } => {
                 if until.is_some() {

@@ -102,6 +102,11 @@ fn a_primary_whose_agent_is_frozen_is_fenced_before_its_lease_expires_and_rejoin
     cluster.await_caught_up(new, old);
     assert_eq!(cluster.nodes[old].rows(), cluster.nodes[new].rows());
     assert!(!was_cloned_since(&cluster.nodes[old], mark));
+    let raised = cluster.nodes[old].events_since(mark, "condition.raised");
+    assert!(
+        raised.iter().all(|(_, it)| it["id"] != "postgres_crashed"),
+        "{raised:?}"
+    );
     assert_eq!(
         cluster.nodes[old].guard(),
         guard,

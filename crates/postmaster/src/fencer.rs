@@ -49,6 +49,12 @@ impl Fencer {
         }
     }
 
+    /// Records that the exit of the last known postmaster is no crash. The guard process has the same
+    /// deadline, and may stop that postmaster before this fencer can find it.
+    pub fn expect_exit(&self) {
+        self.target.note_stop();
+    }
+
     /// Begins an immediate shutdown. Returns true if there was a postmaster.
     pub fn stop_immediate(&mut self) -> bool {
         self.find().stop_immediate()

@@ -104,8 +104,7 @@ impl Target {
         }
     }
 
-    /// Also if the postmaster has exited, because the guard process has the same deadline.
-    fn note_stop(&self) {
+    pub(crate) fn note_stop(&self) {
         if let Some(postmaster) = self.postmaster {
             LAST_STOPPED.store(postmaster.pid, Ordering::Relaxed);
         }
