@@ -79,10 +79,7 @@ fn assert_all(problem: &str, names: &Names, is_valid: impl Fn(&str) -> bool) {
 
 #[test]
 fn configuration_keys() {
-    let pages = [
-        "configuration",
-        "dynamic-configuration",
-    ];
+    let pages = ["configuration", "dynamic-configuration"];
     let pages: String = pages
         .map(|page| read(&format!("docs/reference/{page}.md")))
         .concat();

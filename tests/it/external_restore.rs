@@ -330,9 +330,10 @@ fn a_comparison_that_keeps_failing_names_the_way_out() {
     restore.promote(0, "off", &["CREATE TABLE other ()"]);
     restore.start_leader();
     restore.cluster.nodes[0].pg_link.cut();
-    restore.cluster.nodes[1].start();
-    restore.await_reinit_request();
-    assert_no_reason(&restore.cluster.nodes[1], 0, &["Following"]);
+    let second = &mut restore.cluster.nodes[1];
+    second.start();
+    await_logged(second, 0, "WARNING", &["pg1", "pgherd reinit"]);
+    assert_no_reason(second, 0, &["Following"]);
 }
 
 #[test]

@@ -98,7 +98,8 @@ fn the_password_command_prints_the_generated_passwords() {
     for (role, section) in [
         ("superuser", &roles["superuser"]),
         ("replication", &roles["replication"]),
-        ("rewind", &roles["rewind"]),
+        // Without a role of its own, a rewind uses the superuser.
+        ("rewind", &roles["superuser"]),
         ("restapi", &tree["restapi"]["authentication"]),
     ] {
         let expected = format!("{}\n", section["password"].as_str().expect(role));
