@@ -153,15 +153,15 @@ fn metric_references() {
         r#""((?:patroni|pgherd)_[a-z_]+)""#,
         &code("web/src/metrics.*"),
     );
-    for path in [
-        "config/prometheus/alerts.yml",
-        "config/grafana/pgherd.json",
-        "docs/operate/monitoring.md",
+    // The sections before it name loggers, which have the same prefix.
+    let page = read("docs/operate/monitoring.md");
+    let (_, section) = page.split_once("\n## Metrics\n").unwrap();
+    for (path, text) in [
+        ("alerts.yml", &*read("config/prometheus/alerts.yml")),
+        ("pgherd.json", &*read("config/grafana/pgherd.json")),
+        ("the manual", section),
     ] {
-        let used = find(
-            r"\b((?:patroni|pgherd)_[a-z_]*?[a-z])(?:_bucket)?\b",
-            &read(path),
-        );
+        let used = find(r"\b((?:patroni|pgherd)_[a-z_]*?[a-z])(?:_bucket)?\b", text);
         assert_eq!(&used - &metrics, Names::new(), "unknown metrics in {path}");
     }
 }
