@@ -91,7 +91,7 @@ def adopt_new_defaults(reader: Reader) -> None:
     steps = (REPOSITORY / "docs/operate/upgrades.md").read_text().split("### Upgrading from 1.1")[1]
     pg1.check(f"{steps.split('```sh')[1].split('```')[0].strip()} --force")
     wait_until("the standbys are prewarmed", lambda: "working set" in pg1.check(f"{PGHERD} status"), STATE_TIMEOUT, 1)
-    wait_until("the slots have a WAL budget", lambda: pg1.sql("SHOW max_slot_wal_keep_size") != "-1")
+    wait_until("the standbys send feedback", lambda: pg3.sql("SHOW hot_standby_feedback") == "on")
     pg1.check(f"{PGHERD} reinit demo pg3 --force --wait")
     assert "using repository" in pg3.check("journalctl -u pgherd")
     wait_ok(pg1)
@@ -102,7 +102,7 @@ def use_fleet_commands(reader: Reader) -> None:
     for command in ("pause --wait", "resume --wait", "switchover --candidate pg2 --force"):
         pg1.check(f"{PGHERD} {command} && {PGHERD} {command} --if-needed")
     wait_ok(pg1)
-    assert "user=root@pg1" in "".join(server.check(f"{PGHERD} events --type request") for server in reader.servers.values())
+    assert "root@pg1" in pg1.check(f"{PGHERD} events demo pg1 --type request")
     assert "fence_evidence" in pg2.check(f"{PGHERD} explain")
     assert "with 2 replicas" in pg1.check("cd / && sudo -u daemon pgherd status --url http://localhost:8008")
     assert len(json.loads(pg1.check("curl -s localhost:8008/targets"))) == 3
@@ -133,4 +133,4 @@ def add_second_site(reader: Reader, new_server: NewServer) -> None:
 def add_second_cluster(server: Server) -> None:
     server.check("pgherd init --scope orders --members pg1=10.0.0.1 --memory 256MB && systemctl start pgherd@orders")
     wait_until("the second cluster has a primary", lambda: "port=5433" in server.check(f"{PGHERD} dsn orders"), STATE_TIMEOUT, 1)
-    assert [line.split()[0] for line in server.run(f"{PGHERD} status --all").output.splitlines()[-2:]] == ["demo", "orders"]
+    assert re.findall(r"(?m)^.*?\b(demo|orders)\b", server.run(f"{PGHERD} status --all").output) == ["demo", "orders"]
