@@ -265,7 +265,7 @@ fn one_file(positional: Option<PathBuf>, option: Option<PathBuf>) -> Option<Path
     positional.or(option)
 }
 
-/// What [`node_file`] has found.
+/// The file from [`node_file`] or [`set_agent_file`].
 static NODE_FILE: OnceLock<Found> = OnceLock::new();
 
 /// The configuration file of a command for the local node. `given` is a path or a cluster's name.
@@ -279,7 +279,15 @@ fn node_file(given: Option<PathBuf>) -> Result<PathBuf> {
     Ok(file)
 }
 
-/// A message of a command for the local node, with the cluster's name in its hints.
+/// Records the file of the agent that this process runs, for the hints in its errors and its log.
+fn set_agent_file(file: Option<&Path>) {
+    if let Some(file) = file {
+        NODE_FILE.get_or_init(|| host_clusters::of_own_agent(file));
+    }
+}
+
+/// A message of the agent or of a command for the local node, with the cluster's name in its
+/// hints.
 fn with_cluster_name(text: impl std::fmt::Display) -> String {
     let name = NODE_FILE.get().and_then(Found::name_for_hints);
     hints::for_cluster(&text.to_string(), name.as_deref())

@@ -1,7 +1,8 @@
 //! Adds the cluster's name to the commands that a message recommends.
 //!
-//! Most hints come from an agent, which cannot know the default cluster of the reader's host. Without
-//! the name, `pgherd rotate --confirm` would act on the cluster of `pgherd.yml`.
+//! Without the name, `pgherd rotate --confirm` would act on the cluster of `pgherd.yml`. An agent
+//! cannot know that cluster on the host of a client, so it adds the name only in its own log, and
+//! commands add it to the agent's responses.
 
 /// `init` and `run` are absent because their `-c` takes only a file.
 const COMMANDS: &str = "backup,check,config-history,demote-cluster,doctor,dsn,edit-config,events,\

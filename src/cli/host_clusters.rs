@@ -81,6 +81,20 @@ pub fn find(name: &str) -> Result<Option<HostCluster>> {
     Ok(matching.pop())
 }
 
+/// The file of a starting agent. Unless the file's own name identifies the cluster, hints use its
+/// scope, provided that commands would otherwise select another cluster.
+pub fn of_own_agent(file: &Path) -> Found {
+    let name = |file: &Path| HostCluster::new(file.to_owned().into(), false).map(|it| it.name);
+    let (found, default) = (Found::from(file.to_owned()), Path::new(OF_AGENT));
+    if found.name_for_hints().is_some() || !default.exists() || host_files::is_sample(default) {
+        return found;
+    }
+    match name(file).filter(|own| name(default).as_ref() != Some(own)) {
+        Some(own) => found.selected_as(&own),
+        None => found,
+    }
+}
+
 /// The file that the value of `-c` stands for: the path itself, unless it does not exist and is the
 /// name of a cluster.
 pub fn resolve(given: PathBuf) -> Result<Found> {

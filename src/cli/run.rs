@@ -1,6 +1,6 @@
 //! `run`: loads and validates the configuration, then runs the agent.
 
-use super::{config_file, fail, variables};
+use super::{config_file, fail, set_agent_file, variables, with_cluster_name};
 use clap::Args;
 use pgherd_agent::{logging, panics, wire};
 use pgherd_node_config::{NodeSettings, Source};
@@ -44,6 +44,7 @@ pub fn run(config: Option<PathBuf>) -> ExitCode {
         path: config,
         variables: variables().collect(),
     };
+    set_agent_file(source.path.as_deref());
     let loaded = match source.load() {
         Ok(loaded) => loaded,
         Err(error) if is_for_witness(&source) => {
@@ -65,7 +66,7 @@ pub fn run(config: Option<PathBuf>) -> ExitCode {
     if let Some(cause) = pgherd_process::unwatchable_reason() {
         return fail(cause);
     }
-    if let Err(error) = logging::start(&loaded.settings.log) {
+    if let Err(error) = logging::start(&loaded.settings.log, with_cluster_name) {
         return fail(error);
     }
     panics::install();

@@ -1,6 +1,6 @@
 //! `witness`: runs a member of the managed store on a machine without PostgreSQL.
 
-use super::{fail, run};
+use super::{fail, run, set_agent_file, with_cluster_name};
 use pgherd_agent::{logging, panics, wire};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -10,6 +10,7 @@ pub fn witness(config: Option<PathBuf>) -> ExitCode {
         Ok(source) => source,
         Err(cause) => return fail(cause),
     };
+    set_agent_file(source.path.as_deref());
     let loaded = match source.load_witness() {
         Ok(loaded) => loaded,
         Err(error) => return fail(error),
@@ -17,7 +18,7 @@ pub fn witness(config: Option<PathBuf>) -> ExitCode {
     if let Some(cause) = pgherd_process::unwatchable_reason() {
         return fail(cause);
     }
-    if let Err(error) = logging::start(&loaded.settings.log) {
+    if let Err(error) = logging::start(&loaded.settings.log, with_cluster_name) {
         return fail(error);
     }
     panics::install();

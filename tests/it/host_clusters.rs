@@ -99,3 +99,40 @@ pgherd init /etc/pgherd/shop.yml --members a=127.0.0.1 2>&1 || true
 "#;
     assert_lines(script, &["already configures a cluster named shop"]);
 }
+
+#[test]
+fn a_hint_in_the_log_of_an_agent_names_its_cluster_unless_that_is_the_default() {
+    let script = r#"
+mkfifo /srv/log && install -d -o postgres /srv/data
+logged() { while read -r line <&3; do case $line in *"$1"*) return ;; esac; done; false; }
+# The reload of a store without a secret fails with a hint.
+hint() {
+    member "$1" && sed -i "s/listen: '127.0.0.1:1'/listen: '127.0.0.1:API'/; s/:1'/:CLOSED'/" "$1"
+    setpriv --reuid postgres pgherd run "$1" 2>/srv/log &
+    exec 3</srv/log
+    logged 'waiting for the first response from the DCS'
+    sed -i 's/^etcd3:.*/store: {members: [a=127.0.0.1]}/' "$1"
+    kill -HUP $!
+    logged 'reload failed' && echo "$line"
+    kill $! && cat <&3 >/dev/null
+}
+hint /etc/pgherd/shop.yml
+hint /srv/blog.yml
+hint /etc/pgherd/pgherd.yml
+hint /srv/blog.yml
+hint /srv/pgherd.yml
+pgherd witness /etc/pgherd/shop.yml 2>&1 | grep 'store secret'
+"#;
+    let script = script.replace("CLOSED", &lasting_port().to_string());
+    assert_lines(
+        &script.replace("API", &lasting_port().to_string()),
+        &[
+            "pgherd -c shop store secret",
+            "pgherd store secret",
+            "pgherd store secret",
+            "pgherd -c blog store secret",
+            "pgherd store secret",
+            "pgherd -c shop store secret",
+        ],
+    );
+}

@@ -36,6 +36,9 @@ static TIME_ZONE: LazyLock<ArcSwap<TimeZone>> =
 /// Prefixes of heartbeat messages, which report only that nothing has changed.
 const HEARTBEATS: [&str; 2] = ["no action. ", "PAUSE: no action"];
 
+/// Changes a formatted line before it is written. It must not block, because the fence logs too.
+pub type Rewrite = fn(String) -> String;
+
 struct Logger {
     lines: env_logger::Logger,
     queue: Queue,
@@ -68,14 +71,14 @@ fn now() -> Zoned {
 }
 
 /// Returns the function that formats a record for the configured destination.
-fn formatter(settings: &Log) -> impl Fn(&Record) -> String + use<> {
+fn formatter(settings: &Log, rewrite: Rewrite) -> impl Fn(&Record) -> String + use<> {
     let is_journal = settings.file.is_none() && journal::is_stderr();
     let format = match is_journal {
         true => journal::format(&settings.format),
         false => settings.format.clone(),
     };
     move |record| {
-        let mut line = format.line(&now(), record);
+        let mut line = rewrite(format.line(&now(), record));
         if is_journal {
             line.insert_str(0, journal::prefix(Level::of(record)));
         }
@@ -84,7 +87,7 @@ fn formatter(settings: &Log) -> impl Fn(&Record) -> String + use<> {
 }
 
 /// Installs the logger. Fails if the log cannot be opened.
-pub fn start(settings: &Log) -> Result<()> {
+pub fn start(settings: &Log, rewrite: Rewrite) -> Result<()> {
     let output: Box<dyn Write + Send> = match &settings.file {
         None => Box::new(std::io::stderr()),
         Some(options) => Box::new(LogFile::open(options.clone()).map_err(|e| {
@@ -96,7 +99,7 @@ pub fn start(settings: &Log) -> Result<()> {
             )
         })?),
     };
-    let format = formatter(settings);
+    let format = formatter(settings, rewrite);
     let lost_line = move |number: usize| {
         let text = err!(
             "log records were lost because the log could not be written in time ({number} dropped)",
@@ -113,7 +116,7 @@ pub fn start(settings: &Log) -> Result<()> {
     LazyLock::force(&TIME_ZONE);
     let queue = Queue::start(settings.queue_length, Box::new(Output(output)), lost_line)
         .context("could not start the log writer thread")?;
-    let format = formatter(settings);
+    let format = formatter(settings, rewrite);
     let mut builder = Builder::new();
     builder
         .filter_level(LevelFilter::Trace)
