@@ -136,3 +136,12 @@ pgherd witness /etc/pgherd/shop.yml 2>&1 | grep 'store secret'
         ],
     );
 }
+
+#[test]
+fn init_refuses_a_repository_in_the_data_directory_of_another_cluster() {
+    let script = r#"
+member /etc/pgherd/shop.yml && install -d -o postgres /srv/data/shop/backups
+pgherd init /etc/pgherd/wiki.yml --members a=127.0.0.1 --backup /srv/data/shop/backups 2>&1 | head -n 1
+"#;
+    assert_lines(script, &["/srv/data/shop/backups overlaps /srv/data/shop"]);
+}

@@ -510,6 +510,8 @@ fn database_text(
     };
     let (major, text) = generate(plan, plan.major)?;
     let settings = source(&text).load().map_err(invalid)?.settings;
+    // This precedes the checks whose hints would advise creating or moving a directory.
+    host.require_exclusive(&yaml_text::read("the template", &text)?)?;
     // A backup determines the version.
     let report = backups::check(&settings, user, arguments.join)?;
     let major = report.as_ref().map_or(major, |it| it.major_version);
@@ -529,7 +531,6 @@ fn database_text(
         return Ok(text);
     }
     let data_dir = settings.postgresql.data_dir;
-    host.require_exclusive(&yaml_text::read("the template", &text)?)?;
     if !arguments.join && data_dir.join("PG_VERSION").exists() {
         bail!(
             "{} already contains a database, which would reject the new passwords",

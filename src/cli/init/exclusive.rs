@@ -8,8 +8,16 @@ use std::path::{Path, PathBuf};
 
 struct Directory {
     path: PathBuf,
+    kind: Kind,
+}
+
+#[derive(Copy, Clone, PartialEq)]
+enum Kind {
     /// A backup copies, and a reinitialization or a restore replaces, everything below it.
-    owns_contents: bool,
+    Data,
+    Store,
+    /// Clusters can share a backup repository, in which each has its own stanza.
+    Repository,
 }
 
 /// Compares a new configuration with that of the cluster `other`.
@@ -21,7 +29,7 @@ pub fn require(own: &Value, theirs: &Value, other: &dyn Display) -> Result<()> {
                 "{} overlaps {}, which belongs to {other}",
                 own.path.display(),
                 shared.path.display(),
-                hint = "choose a separate directory with --data-dir or --store-dir"
+                hint = "choose a separate directory with --data-dir, --store-dir or --backup"
             );
         }
     }
@@ -37,8 +45,12 @@ pub fn require(own: &Value, theirs: &Value, other: &dyn Display) -> Result<()> {
 
 impl Directory {
     fn overlaps(&self, other: &Self) -> bool {
-        let contains = |a: &Self, b: &Self| a.owns_contents && b.path.starts_with(&a.path);
-        self.path == other.path || contains(self, other) || contains(other, self)
+        let excludes = |a: &Self, b: &Self| match a.kind {
+            Kind::Data => b.path.starts_with(&a.path),
+            Kind::Store => b.path == a.path,
+            Kind::Repository => false,
+        };
+        excludes(self, other) || excludes(other, self)
     }
 }
 
@@ -46,15 +58,17 @@ fn directories(tree: &Value) -> Vec<Directory> {
     let path = |section: &str, key: &str| tree[section][key].as_str().map(PathBuf::from);
     let data_dir = path("postgresql", "data_dir");
     let state = path("postgresql", "state_dir").or_else(|| data_dir.as_deref().map(state_dir));
+    let repository = path("backup", "repository").filter(|it| it.is_absolute());
     let paths = [
-        (data_dir, true),
-        (state, true),
-        (path("store", "data_dir"), false),
+        (data_dir, Kind::Data),
+        (state, Kind::Data),
+        (path("store", "data_dir"), Kind::Store),
+        (repository, Kind::Repository),
     ];
-    let directory = |(path, owns_contents): (Option<PathBuf>, bool)| {
+    let directory = |(path, kind): (Option<PathBuf>, Kind)| {
         Some(Directory {
             path: resolve(&path?),
-            owns_contents,
+            kind,
         })
     };
     paths.into_iter().filter_map(directory).collect()
@@ -109,6 +123,29 @@ mod tests {
         ] {
             let result = require(&tree(data, store), &tree("volume/a", "s"), &"a");
             assert_eq!(result.is_ok(), is_accepted, "{data} {store}");
+        }
+    }
+
+    #[test]
+    fn a_repository_may_be_shared_but_not_be_inside_a_data_directory() {
+        let tree = |data, repository| {
+            let backup = json!({"repository": repository});
+            json!({"postgresql": {"data_dir": data}, "backup": backup})
+        };
+        for (data, repository, is_accepted) in [
+            ("/data/b", "/backups/all", true),
+            ("/data/b", "/data", true),
+            ("/data/b", "s3://data/a", true),
+            ("/data/b", "/data/a/backups", false),
+            ("/data/b", "/data/a.pgherd", false),
+            ("/backups", "/other", false),
+        ] {
+            let result = require(
+                &tree(data, repository),
+                &tree("/data/a", "/backups/all"),
+                &"a",
+            );
+            assert_eq!(result.is_ok(), is_accepted, "{data} {repository}");
         }
     }
 
