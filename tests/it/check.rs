@@ -476,7 +476,7 @@ fn everything_that_the_host_lacks_is_a_warning() {
     let script = fixture.directory.path().join("clone");
     write_script(&script, "true");
     let settings = format!(
-        "{SETTINGS}  bin_name: {{pg_rewind: no-rewind}}
+        "{SETTINGS}  bin_name: {{pg_receivewal: no-receivewal, pg_rewind: no-rewind}}
   create_replica_methods: [own, basebackup]
   own: {{command: '@DIR@/clone --password=wax-seal'}}
   callbacks: {{on_start: 'sh -c true', on_stop: /no/callback}}
@@ -498,7 +498,7 @@ bootstrap:
     std::fs::write(script, "#!/usr/bin/env no-python\n").expect("write the script");
     let (code, _, err) = fixture.run("pgherd", &["check", "pg.yml"], &settings);
     let expected = [
-        "no-rewind",
+        "no-receivewal, no-rewind",
         "/no/callback",
         "TOKEN=,",
         "interpreter no-python",

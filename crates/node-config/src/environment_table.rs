@@ -151,7 +151,9 @@ pub const TABLE: &[Group] = &[
             ("PG_BASEBACKUP", Text),
             ("POSTGRES", Text),
             ("PG_ISREADY", Text),
+            ("PG_RECEIVEWAL", Text),
             ("PG_REWIND", Text),
+            ("PG_WALDUMP", Text),
         ],
     },
     Group {

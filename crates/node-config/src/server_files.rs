@@ -18,6 +18,7 @@ const PROGRAMS: &[&str] = &[
     "pg_basebackup",
     "postgres",
     "pg_isready",
+    "pg_receivewal",
     "pg_rewind",
     "pg_waldump",
 ];
