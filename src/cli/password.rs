@@ -9,7 +9,7 @@ use pgherd_types::err;
 
 #[derive(Args)]
 pub struct PasswordArguments {
-    /// Whose password to print.
+    /// Whose password to print. Without a rewind role, `rewind` means the superuser.
     #[arg(value_enum)]
     role: Role,
 }
