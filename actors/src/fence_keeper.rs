@@ -291,12 +291,13 @@ impl Fence {
 
     /// Stops or kills PostgreSQL if that is due. Returns when to check again.
     fn act(&mut self, order: FenceOrder) -> Option<Instant> {
+        self.fencer.expect_exit_from(match order {
+            FenceOrder::Armed { stop_at, .. } => Some(stop_at),
+            FenceOrder::Disarmed => None,
+        });
         let due = order.due(pgherd_clock::boottime());
-        let is_due = !matches!(due, FenceDue::Nothing { .. });
-        let stopped = std::mem::replace(&mut self.stopped, is_due);
-        if is_due && !stopped {
-            self.fencer.expect_exit();
-        }
+        let stopped =
+            std::mem::replace(&mut self.stopped, !matches!(due, FenceDue::Nothing { .. }));
         match due {
             FenceDue::Nothing { until } => {
                 if until.is_some() {

@@ -49,10 +49,10 @@ impl Fencer {
         }
     }
 
-    /// Records that the exit of the last known postmaster is no crash. The guard process has the same
-    /// deadline, and may stop that postmaster before this fencer can find it.
-    pub fn expect_exit(&self) {
-        self.target.note_stop();
+    /// Records that an exit of the postmaster is no crash from this deadline on. The guard process has
+    /// the same deadline, and may stop the postmaster while the thread of this fencer cannot run.
+    pub fn expect_exit_from(&self, deadline: Option<pgherd_types::Instant>) {
+        self.target.expect_exit_from(deadline);
     }
 
     /// Begins an immediate shutdown. Returns true if there was a postmaster.
@@ -145,5 +145,28 @@ impl TargetReader {
         let target = self.responses.recv_timeout(left).ok()?;
         self.requested_at = None;
         Some(target)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{PidFileStatus, Postmaster, was_stopped_here};
+
+    #[test]
+    fn an_exit_after_the_deadline_is_expected_although_the_fencer_has_not_acted() {
+        let directory = tempfile::tempdir().unwrap();
+        let fencer = Fencer::new(directory.path());
+        let postmaster = Postmaster {
+            pid: i32::MAX,
+            start_ticks: 0,
+            status: PidFileStatus::Ready,
+        };
+        let now = pgherd_clock::boottime();
+        let later = now + Duration::from_secs(3600);
+        for (deadline, is_expected) in [(Some(later), false), (Some(now), true), (None, false)] {
+            fencer.expect_exit_from(deadline);
+            assert_eq!(was_stopped_here(&postmaster), is_expected, "{deadline:?}");
+        }
     }
 }

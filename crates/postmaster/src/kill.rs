@@ -6,18 +6,24 @@ use pgherd_process::{PidFd, Stat, descendants, parent};
 use pgherd_types::Error;
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// How long one round waits for the killed processes to exit.
 const KILL_ROUND_TIMEOUT: Duration = Duration::from_secs(5);
 
 static LAST_STOPPED: AtomicI32 = AtomicI32::new(0);
+/// The deadline of the fence, in milliseconds of the boot-time clock.
+static FENCE_DUE_AT: AtomicU64 = AtomicU64::new(u64::MAX);
 
-/// Whether this is the last postmaster that this process has killed or stopped immediately, so
-/// that its exit is no crash.
+/// Whether the exit of this postmaster is no crash, because the fence is due, or because it is the
+/// last one that this process has killed or stopped immediately.
 pub fn was_stopped_here(postmaster: &Postmaster) -> bool {
-    LAST_STOPPED.load(Ordering::Relaxed) == postmaster.pid
+    is_fence_due() || LAST_STOPPED.load(Ordering::Relaxed) == postmaster.pid
+}
+
+fn is_fence_due() -> bool {
+    FENCE_DUE_AT.load(Ordering::SeqCst) <= pgherd_clock::boottime().as_millis()
 }
 
 /// Stops or kills the server of one data directory, and never touches another. It reads the data
@@ -104,7 +110,16 @@ impl Target {
         }
     }
 
-    pub(crate) fn note_stop(&self) {
+    /// If the previous deadline has passed, the exit of this postmaster remains expected.
+    pub(crate) fn expect_exit_from(&self, deadline: Option<pgherd_types::Instant>) {
+        if is_fence_due() {
+            self.note_stop();
+        }
+        let due_at = deadline.map_or(u64::MAX, pgherd_types::Instant::as_millis);
+        FENCE_DUE_AT.store(due_at, Ordering::SeqCst);
+    }
+
+    fn note_stop(&self) {
         if let Some(postmaster) = self.postmaster {
             LAST_STOPPED.store(postmaster.pid, Ordering::Relaxed);
         }
