@@ -578,8 +578,20 @@ fn a_warm_standby_that_reconnects_to_an_idle_primary_stays_synchronous() {
     primary.sql("CHECKPOINT");
     cluster.await_caught_up(0, 1);
     standby.sql("CHECKPOINT");
+    let walsender = || primary.sql("SELECT pid FROM pg_stat_replication").remove(0);
+    let before_crash = walsender();
     standby.kill_postgres();
     insert_rows(primary, 1..=10);
+    // The leader judges a connection within three seconds.
+    let await_verdict = |former: &str| {
+        let was_judged = format!(
+            "SELECT count(*) = 1 FROM pg_stat_replication
+             WHERE pid <> {former} AND backend_start < now() - interval '4 s'"
+        );
+        await_query(primary, &was_judged);
+    };
+    // A standby that is still starting cannot confirm its connection, and may be removed for that.
+    await_verdict(&before_crash);
     eventually(PATIENCE, "the warm standby streams", || {
         primary.sql("SELECT pg_logical_emit_message(true, '', '')");
         let streams = standby.status()["replication_state"] == "streaming";
@@ -592,14 +604,9 @@ fn a_warm_standby_that_reconnects_to_an_idle_primary_stays_synchronous() {
     });
 
     let mark = primary.log_mark();
-    let former = primary.sql("SELECT pid FROM pg_stat_replication").remove(0);
+    let former = walsender();
     primary.sql(&format!("SELECT pg_terminate_backend({former})"));
-    // The leader judges a connection within three seconds.
-    let was_judged = format!(
-        "SELECT count(*) = 1 FROM pg_stat_replication
-         WHERE pid <> {former} AND backend_start < now() - interval '4 s'"
-    );
-    await_query(primary, &was_judged);
+    await_verdict(&former);
     assert_eq!(primary.events_since(mark, "sync.changed"), []);
     insert_rows(primary, 11..=20);
 }
