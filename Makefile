@@ -112,7 +112,7 @@ image: dist
 # Test suites: `make test SUITE=x` is `make test-x`. `prepare-x` builds and installs what it needs, so
 # that scripts/test-parts can do that before any test runs.
 TESTS = $(SUITES) $(SUITE_ALIASES) lint
-.PHONY: $(addprefix test-,$(TESTS)) $(addprefix prepare-,$(TESTS)) test-binaries old-package
+.PHONY: $(addprefix test-,$(TESTS)) $(addprefix prepare-,$(TESTS)) current-postgres test-binaries old-package
 
 $(addprefix test-,$(TESTS)): test-%: prepare-%
 $(addprefix prepare-,default extended slow long versions walk): test-binaries
@@ -131,8 +131,13 @@ prepare-lint:
 prepare-explore:
 	$(CARGO) build --profile explore -p pgherd-sim --features mimalloc --bin explore
 # The builds have separate directories, and much of the packaged build uses only one core.
-prepare-release: deps
+prepare-release: current-postgres
 	@$(MAKE) --no-print-directory --jobs=2 portable-x86_64 test-binaries prepare-explore old-package
+
+# The tests of a minor upgrade need a recent release. It must not be installed while a test runs.
+prepare-nightly: current-postgres
+current-postgres: deps
+	$(if $(PGHERD_TEST_UPGRADE),sh scripts/install-deps --current-postgres)
 
 test-binaries: deps
 	$(CARGO) test --workspace --no-run

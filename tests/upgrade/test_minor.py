@@ -38,6 +38,8 @@ def install_old_release(node: UpgradeNode) -> None:
 
 
 def install_new_release(node: UpgradeNode) -> None:
+    is_recent = NEW_PARAMETER.encode() in (DISTRIBUTION / "bin/postgres").read_bytes()
+    assert is_recent, f"{DISTRIBUTION} is older than 15.19; hint: run sh scripts/install-deps --current-postgres"
     for name in ("bin/postgres", *(f"lib/{library}.so" for library in INCOMPATIBLE_LIBRARIES)):
         path = node.binaries.directory(OLD).parent / name
         path.with_suffix(".new").symlink_to(DISTRIBUTION / name)
