@@ -94,10 +94,10 @@ dist:
 	$(if $(PROGRAM),,$(CARGO) build --locked --profile dist --features dist --bin pgherd)
 
 portable-x86_64:
-	$(if $(PROGRAM),,sh scripts/build-portable x86_64)
+	$(if $(PROGRAM),,CARGO="$(CARGO)" sh scripts/build-portable x86_64)
 
 portable-aarch64:
-	$(if $(PROGRAM)$(ARM64_PROGRAM),,sh scripts/build-portable aarch64)
+	$(if $(PROGRAM)$(ARM64_PROGRAM),,CARGO="$(CARGO)" sh scripts/build-portable aarch64)
 
 # Packages. `deb` needs dpkg-dev, `rpm` needs rpmbuild, and `image` needs podman or
 # BUILDER="buildah build".
