@@ -142,11 +142,9 @@ fn message(kind: u8, number: u64, rest: [u64; 3]) -> Message {
     let mut bytes = [0; LEN];
     bytes[0] = VERSION;
     bytes[1] = kind;
-    for (place, value) in bytes[8..]
-        .chunks_exact_mut(8)
-        .zip([number, rest[0], rest[1], rest[2]])
-    {
-        place.copy_from_slice(&value.to_le_bytes());
+    let (places, _) = bytes[8..].as_chunks_mut();
+    for (place, value) in places.iter_mut().zip([number, rest[0], rest[1], rest[2]]) {
+        *place = value.to_le_bytes();
     }
     bytes
 }
@@ -155,11 +153,8 @@ fn read(bytes: &[u8]) -> Option<(u8, [u64; 4])> {
     if bytes.len() != LEN || bytes[0] != VERSION {
         return None;
     }
-    let mut values = [0; 4];
-    for (value, place) in values.iter_mut().zip(bytes[8..].chunks_exact(8)) {
-        *value = u64::from_le_bytes(place.try_into().ok()?);
-    }
-    Some((bytes[1], values))
+    let places = bytes[8..].as_chunks().0.first_chunk()?;
+    Some((bytes[1], places.map(u64::from_le_bytes)))
 }
 
 #[cfg(test)]

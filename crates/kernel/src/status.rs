@@ -64,7 +64,7 @@ pub(crate) fn of_refusing(
 
 /// The status of a stopped leader: the other members measure their lag against its last checkpoint.
 pub(crate) fn of_stopped(view: &View, published: &StatusKey, control: &ControlData) -> StatusKey {
-    let timeline = Some(control.wal_timeline()).filter(|_| !control.standby_signal);
+    let timeline = (!control.standby_signal).then(|| control.wal_timeline());
     let published_by = timeline.map(|timeline| (view.me.name.clone(), timeline));
     // After a crash the last checkpoint is older than the published position.
     let is_outdated = published_by.is_some()

@@ -71,8 +71,8 @@ fn disk(state: u8, since: Instant) -> Disk {
         text: "no space left".to_owned(),
     };
     Disk {
-        error: Some(error).filter(|_| state == 1),
-        unresponsive_from: Some(since).filter(|_| state == 2),
+        error: (state == 1).then_some(error),
+        unresponsive_from: (state == 2).then_some(since),
         ..Disk::default()
     }
 }

@@ -293,7 +293,7 @@ impl RunningServer {
     pub fn position(&self) -> Option<Lsn> {
         match self.in_recovery {
             false => Some(self.flushed).filter(|flushed| !flushed.is_zero()),
-            true => Some(self.received.max(self.replayed)).filter(|_| !self.received.is_zero()),
+            true => (!self.received.is_zero()).then(|| self.received.max(self.replayed)),
         }
     }
     /// `streaming`, `in archive recovery` or nothing.

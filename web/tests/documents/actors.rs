@@ -115,13 +115,12 @@ fn explanation(request: RequestExplanation) -> Explanation {
             reason: reason(),
         }],
         next_leader: leader_lost.then(|| vec!["pg2".into()]),
-        lease: Some(LeaseWait {
+        lease: leader_lost.then_some(LeaseWait {
             must_expire: Some(false),
             cause: None,
             remedy: None,
             ttl_ms: None,
-        })
-        .filter(|_| leader_lost),
+        }),
         obstacle: Default::default(),
         outcome: None,
     }

@@ -25,7 +25,7 @@ pub fn status(view: &View, cluster: &Cluster, running: &RunningServer, now: Inst
             || permanent.contains_key(&slot.name)
             || wants.of_consumers.contains_key(&slot.name);
         let same_kind = slot.physical == (wanted.kind == SlotKind::Physical);
-        Some((slot.name.clone(), slot.position()?)).filter(|_| published && same_kind && !slot.lost)
+        (published && same_kind && !slot.lost).then_some((slot.name.clone(), slot.position()?))
     };
     let mut slots: BTreeMap<String, Lsn> = running.slots.iter().filter_map(position).collect();
     if kept_for_later {

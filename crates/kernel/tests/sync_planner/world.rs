@@ -220,8 +220,7 @@ impl World {
                     self.put(seen, key);
                 } else {
                     self.late.push((seen, key));
-                    self.view.in_doubt =
-                        Some(seen).filter(|_| self.fault != Fault::InDoubtNotReported);
+                    self.view.in_doubt = (self.fault != Fault::InDoubtNotReported).then_some(seen);
                 }
             }
             SyncStep::DeleteKey { seen } => {

@@ -100,9 +100,9 @@ fn count_changed_rows(page: &[u8], is_new: bool) -> u64 {
         let bytes = page.get(offset..offset + 2);
         bytes.map_or(0, |bytes| u16::from_ne_bytes(field(bytes, 0)))
     };
-    let has_changed = |pointer: &&[u8]| {
+    let has_changed = |pointer: &&[u8; 4]| {
         // The bit fields are a 15-bit offset, a 2-bit state and a 15-bit length.
-        let bits = u32::from_ne_bytes(field(pointer, 0));
+        let bits = u32::from_ne_bytes(**pointer);
         let offset = match cfg!(target_endian = "little") {
             true => bits & 0x7fff,
             false => bits >> 17,
@@ -115,8 +115,8 @@ fn count_changed_rows(page: &[u8], is_new: bool) -> u64 {
         }
     };
     let pointers = page.get(PAGE_HEADER_BYTES as usize..word(PD_LOWER_OFFSET).into());
-    let pointers = pointers.unwrap_or_default().chunks_exact(4);
-    pointers.filter(has_changed).count() as u64
+    let (pointers, _) = pointers.unwrap_or_default().as_chunks();
+    pointers.iter().filter(has_changed).count() as u64
 }
 
 #[cfg(test)]

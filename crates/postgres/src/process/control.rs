@@ -107,11 +107,8 @@ impl OperationControl {
     /// Escalates a stop: a fast shutdown becomes an immediate shutdown, and an immediate shutdown
     /// becomes SIGKILL.
     pub fn hurry(&self) {
-        let _ = self
-            .hurries
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| {
-                Some(n.saturating_add(1))
-            });
+        self.hurries
+            .update(Ordering::SeqCst, Ordering::SeqCst, |n| n.saturating_add(1));
     }
     /// How often `hurry` was called.
     pub fn hurries(&self) -> u8 {
