@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 90
     container:
       # The tests use Debian 12's PostgreSQL and etcd.
-      image: rust:1-bookworm
+      image: rust:1.100-bookworm
       # An init process reaps the servers that tests kill; their data directories are in /dev/shm.
       # The system tests need privileges to create namespaces, mounts and cgroups.
       options: --init --privileged --cgroupns=host --tmpfs /dev/shm:rw,exec,size=8g
@@ -28,6 +28,9 @@ jobs:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

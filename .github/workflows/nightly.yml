@@ -40,7 +40,7 @@ jobs:
     timeout-minutes: 360
     # The container of ci.yml.
     container:
-      image: rust:1-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged --cgroupns=host --tmpfs /dev/shm:rw,exec,size=8g
     steps:
       - uses: actions/checkout@v4
@@ -49,12 +49,17 @@ jobs:
           # `cargo install --git` and the builds of earlier releases need the full history.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       # Loop devices that the kernel adds later do not appear in a container's /dev.
       - run: for n in $(seq 0 63); do [ -e "/dev/loop$n" ] || mknod "/dev/loop$n" b 7 "$n"; done
+      - if: matrix.suite == 'packages'
+        run: rustup target add aarch64-unknown-linux-gnu
       - run: make test SUITE=nightly ONLY=${{ matrix.suite }}
       - if: always()
         uses: actions/upload-artifact@v4

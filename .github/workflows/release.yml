@@ -14,7 +14,7 @@ jobs:
     timeout-minutes: 300
     # The container of ci.yml.
     container:
-      image: rust:1-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged --cgroupns=host --tmpfs /dev/shm:rw,exec,size=8g
     env:
       PGHERD_TEST_UPGRADE: "yes"
@@ -33,6 +33,9 @@ jobs:
           version=$(sh scripts/version "$GITHUB_REF_NAME")
           echo "RELEASE_DIR=target/packages/$version" >>"$GITHUB_ENV"
       - run: rustup component add clippy rustfmt
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
@@ -40,6 +43,7 @@ jobs:
       # Loop devices that the kernel adds later do not appear in a container's /dev.
       - run: for n in $(seq 0 63); do [ -e "/dev/loop$n" ] || mknod "/dev/loop$n" b 7 "$n"; done
       - run: make test SUITE=release
+      - run: rustup target add aarch64-unknown-linux-gnu
       - run: make portable-aarch64
       - name: Start both binaries with glibc 2.28
         run: make test SUITE=packages PART=portable PROGRAM=target/gate/pgherd ARM64_PROGRAM="$ARM64_BINARY"
