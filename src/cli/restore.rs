@@ -184,7 +184,7 @@ fn findings(restore: &Restore, zone: &TimeZone) -> Vec<String> {
     let time = |at: WallTime| {
         let time = Timestamp::from_millisecond(at.0)
             .unwrap_or_default()
-            .to_zoned(zone.clone());
+            .to_zoned_datetime(zone.clone());
         time.strftime("%Y-%m-%d %H:%M:%S%.3f%:z").to_string()
     };
     let point = &found.point;

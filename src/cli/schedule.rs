@@ -3,7 +3,7 @@
 use super::console::Stop;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 use pgherd_types::{Schedule, WallTime, err};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -40,22 +40,22 @@ pub fn parse(text: &str, local: &TimeZone) -> Result<Option<Moment>, Stop> {
 }
 
 /// A time that was entered with an offset keeps it.
-fn zoned(text: &str, local: &TimeZone) -> Option<Zoned> {
+fn zoned(text: &str, local: &TimeZone) -> Option<ZonedDateTime> {
     if let Ok(at) = text.parse::<Timestamp>() {
         let pieces = jiff::fmt::temporal::Pieces::parse(text).ok()?;
         let zone = pieces
             .to_numeric_offset()
             .map_or(TimeZone::UTC, TimeZone::fixed);
-        return Some(at.to_zoned(zone));
+        return Some(at.to_zoned_datetime(zone));
     }
     let civil: DateTime = text.parse().ok()?;
     // A date without a time of day is rejected.
     text.contains(':')
-        .then(|| civil.to_zoned(local.clone()).ok())
+        .then(|| civil.to_zoned_datetime(local.clone()).ok())
         .flatten()
 }
 
-fn moment(at: &Zoned) -> Moment {
+fn moment(at: &ZonedDateTime) -> Moment {
     let fraction = if at.subsec_nanosecond() == 0 {
         ""
     } else {
@@ -70,11 +70,11 @@ fn moment(at: &Zoned) -> Moment {
     }
 }
 
-fn now_local() -> Zoned {
+fn now_local() -> ZonedDateTime {
     let WallTime(ms) = pgherd_clock::wall();
     Timestamp::from_millisecond(ms)
         .unwrap_or_default()
-        .to_zoned(TimeZone::system())
+        .to_zoned_datetime(TimeZone::system())
 }
 
 /// The timestamp that prefixes a message: `2026-11-21 21:10:12.50136`.

@@ -408,7 +408,7 @@ fn stamped(write: DcsWrite, now: Now) -> DcsWrite {
         .filter(|row| row.at.is_none() && row.new_leader.is_some())
     {
         row.at = jiff::Timestamp::from_millisecond(now.wall.0).ok().map(|t| {
-            t.to_zoned(jiff::tz::TimeZone::system())
+            t.to_zoned_datetime(jiff::tz::TimeZone::system())
                 .strftime("%Y-%m-%dT%H:%M:%S.%f%:z")
                 .to_string()
         });

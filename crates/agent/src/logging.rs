@@ -12,7 +12,7 @@ use arc_swap::ArcSwap;
 use env_logger::{Builder, Target};
 use file::LogFile;
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 use log::{LevelFilter, Record};
 use parking_lot::Mutex;
 use pgherd_node_config::log::Log;
@@ -66,8 +66,8 @@ impl Write for Output {
     }
 }
 
-fn now() -> Zoned {
-    Timestamp::now().to_zoned(TimeZone::clone(&TIME_ZONE.load()))
+fn now() -> ZonedDateTime {
+    Timestamp::now().to_zoned_datetime(TimeZone::clone(&TIME_ZONE.load()))
 }
 
 /// Returns the function that formats a record for the configured destination.

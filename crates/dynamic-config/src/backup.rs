@@ -96,7 +96,7 @@ fn expression(value: &Value) -> Option<Option<String>> {
     let text = value
         .as_str()
         .filter(|it| it.split_whitespace().count() == 5)?;
-    let start = Timestamp::UNIX_EPOCH.to_zoned(TimeZone::UTC);
+    let start = Timestamp::UNIX_EPOCH.to_zoned_datetime(TimeZone::UTC);
     text.parse::<Cron>()
         .ok()?
         .find_next_occurrence(&start, true)
@@ -142,7 +142,7 @@ impl BackupSchedule {
         let zone = TimeZone::get(&self.time_zone).unwrap_or(TimeZone::UTC);
         let time = Timestamp::from_second(time.0.div_euclid(1000))
             .ok()?
-            .to_zoned(zone);
+            .to_zoned_datetime(zone);
         let next = expression?
             .parse::<Cron>()
             .ok()?

@@ -1,6 +1,5 @@
 //! Parses a YAML document into a tree of values, each with its source line. The scanner is
-//! `yaml-rust2`, which `config` also uses. Values, anchors, merge keys (`<<`) and duplicate keys
-//! are interpreted as in PyYAML.
+//! `yaml-rust2`. Values, anchors, merge keys (`<<`) and duplicate keys are interpreted as in PyYAML.
 
 use super::scalar;
 use crate::error::SettingsError;

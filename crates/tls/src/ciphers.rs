@@ -95,10 +95,7 @@ mod tests {
     use super::*;
 
     fn names(list: &str) -> Result<Vec<&'static str>> {
-        let chosen = chosen(
-            list,
-            &rustls::crypto::ring::default_provider().cipher_suites,
-        )?;
+        let chosen = chosen(list, &crate::provider().cipher_suites)?;
         let name = |suite: &SupportedCipherSuite| {
             NAMES
                 .iter()

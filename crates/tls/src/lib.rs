@@ -59,6 +59,10 @@ use std::sync::Arc;
 const POSTGRESQL: &[u8] = b"postgresql";
 const HTTP_1_1: &[u8] = b"http/1.1";
 
+#[expect(
+    deprecated,
+    reason = "only because ring has no post-quantum key exchange"
+)]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

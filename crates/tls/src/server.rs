@@ -123,7 +123,7 @@ impl ServerMaterial {
 
     /// Builds the rustls configuration.
     pub fn config(&self) -> Result<Arc<ServerConfig>> {
-        let mut provider = rustls::crypto::ring::default_provider();
+        let mut provider = Arc::unwrap_or_clone(crate::provider());
         if let Some(text) = &self.ciphers {
             provider.cipher_suites = ciphers::chosen(text, &provider.cipher_suites)?;
         }

@@ -14,10 +14,11 @@ use crate::netlink::{self, Request};
 use crate::route;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::address::{
-    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressScope, CacheInfo,
+    AddressAttribute, AddressCacheInfo, AddressFlags, AddressHeaderFlags, AddressMessage,
+    AddressScope,
 };
 use netlink_packet_route::link::{
-    AfSpecInet, AfSpecUnspec, InetDevConf, LinkAttribute, LinkMessage,
+    AfSpecInet, AfSpecUnspec, InetDevConfRequest, LinkAttribute, LinkMessage,
 };
 use pgherd_types::VirtualIp;
 use std::io::{Error, ErrorKind, Result};
@@ -93,7 +94,7 @@ fn put(
     scope: AddressScope,
     lifetime: Option<Duration>,
 ) -> Result<()> {
-    let mut lifetimes = CacheInfo::default();
+    let mut lifetimes = AddressCacheInfo::default();
     lifetimes.ifa_valid = lifetime.map_or(INFINITE_LIFETIME, whole_seconds);
     lifetimes.ifa_preferred = 0;
     let mut message = AddressMessage::default();
@@ -108,7 +109,7 @@ fn put(
     ];
     if ip.address.is_ipv6() {
         // Duplicate address detection would make the address unusable for a second.
-        let flags = AddressFlags::Nodad | AddressFlags::Noprefixroute;
+        let flags = AddressFlags::NoDad | AddressFlags::NoPrefixRoute;
         message.attributes.push(AddressAttribute::Flags(flags));
     }
     netlink::change(Request::NewAddress, NLM_F_CREATE | NLM_F_REPLACE, &message)
@@ -140,8 +141,7 @@ fn protect_secondaries(entry: &Entry, interface: &Interface) -> Result<()> {
     if entry.address.is_ipv6() || is_secondary(entry) || !interface.addresses.iter().any(depends) {
         return Ok(());
     }
-    let mut parameters = InetDevConf::default();
-    parameters.promote_secondaries = 1;
+    let parameters = vec![InetDevConfRequest::PromoteSecondaries(1)];
     let ipv4 = AfSpecUnspec::Inet(vec![AfSpecInet::DevConfRequest(parameters)]);
     let mut message = LinkMessage::default();
     message.header.index = interface.index;

@@ -2,8 +2,9 @@
 //! the response is available as soon as `send` returns.
 
 use netlink_packet_core::{
-    DecodeError, Emitable, NLM_F_ACK, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST,
-    NetlinkDeserializable, NetlinkHeader, NetlinkMessage, NetlinkPayload, NetlinkSerializable,
+    DecodeError, EmitWriter, Emitable, EncodeError, NLM_F_ACK, NLM_F_DUMP, NLM_F_DUMP_INTR,
+    NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader, NetlinkMessage, NetlinkMessagePayload,
+    NetlinkPayload,
 };
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socket_with,
@@ -27,32 +28,28 @@ pub(crate) enum Request {
     DeleteRoute = 25,
 }
 
-/// An encoded payload. Avoids the netlink crate's enum of all route messages, which would link the
-/// code for every message type into the binary.
-struct Payload {
-    kind: u16,
-    bytes: Vec<u8>,
-}
+/// The payload of a request. Avoids the netlink crate's enum of all route messages, which would
+/// link the code for every message type into the binary.
+struct Outgoing<'m>(Request, &'m dyn Emitable);
 
-impl NetlinkSerializable for Payload {
+impl NetlinkMessagePayload for Outgoing<'_> {
     fn message_type(&self) -> u16 {
-        self.kind
-    }
-    fn buffer_len(&self) -> usize {
-        self.bytes.len()
-    }
-    fn serialize(&self, buffer: &mut [u8]) {
-        buffer.copy_from_slice(&self.bytes);
+        self.0 as u16
     }
 }
 
-impl NetlinkDeserializable for Payload {
-    type Error = DecodeError;
-    fn deserialize(header: &NetlinkHeader, bytes: &[u8]) -> std::result::Result<Self, DecodeError> {
-        Ok(Self {
-            kind: header.message_type,
-            bytes: bytes.to_vec(),
-        })
+impl Emitable for Outgoing<'_> {
+    fn emit_value(&self, out: &mut EmitWriter<'_>) -> std::result::Result<(), EncodeError> {
+        self.1.emit_value(out)
+    }
+}
+
+/// The payload of a response, still encoded.
+struct Incoming(Vec<u8>);
+
+impl NetlinkDeserializable for Incoming {
+    fn deserialize(_: &NetlinkHeader, bytes: &[u8]) -> std::result::Result<Self, DecodeError> {
+        Ok(Self(bytes.to_vec()))
     }
 }
 
@@ -79,15 +76,10 @@ pub(crate) fn unreadable(error: DecodeError) -> Error {
 fn submit(request: Request, flags: u16, message: &impl Emitable) -> Result<OwnedFd> {
     let mut header = NetlinkHeader::default();
     header.flags = NLM_F_REQUEST | flags;
-    let mut payload = Payload {
-        kind: request as u16,
-        bytes: vec![0; message.buffer_len()],
-    };
-    message.emit(&mut payload.bytes);
-    let mut request = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(payload));
-    request.finalize();
-    let mut bytes = vec![0; request.buffer_len()];
-    request.serialize(&mut bytes);
+    let mut bytes = Vec::new();
+    NetlinkMessage::new(header, Outgoing(request, message).into())
+        .emit(&mut bytes)
+        .map_err(|e| Error::new(ErrorKind::InvalidInput, e.to_string()))?;
     // The default protocol is NETLINK_ROUTE.
     let socket = socket_with(
         AddressFamily::NETLINK,
@@ -107,17 +99,17 @@ fn receive(socket: &OwnedFd) -> Result<Vec<Vec<u8>>> {
         let (len, _) = recv(socket, &mut buffer[..], RecvFlags::DONTWAIT)?;
         let mut rest = &buffer[..len];
         while !rest.is_empty() {
-            let message = NetlinkMessage::<Payload>::deserialize(rest).map_err(unreadable)?;
+            let message = NetlinkMessage::<Incoming>::deserialize(rest).map_err(unreadable)?;
             if message.header.flags & NLM_F_DUMP_INTR != 0 {
                 return Err(ErrorKind::Interrupted.into());
             }
             let len = (message.header.length as usize).next_multiple_of(MESSAGE_ALIGNMENT);
             rest = rest.get(len..).unwrap_or_default();
             match message.payload {
-                NetlinkPayload::InnerMessage(entry) => entries.push(entry.bytes),
-                NetlinkPayload::Error(error) if error.code.is_some() => return Err(error.to_io()),
-                NetlinkPayload::Done(done) if done.code < 0 => {
-                    return Err(Error::from_raw_os_error(-done.code));
+                NetlinkPayload::InnerMessage(Incoming(entry)) => entries.push(entry),
+                NetlinkPayload::Error(error) if !error.is_ack() => return Err(error.to_io()),
+                NetlinkPayload::Done(done) if let Some(code @ ..0) = done.code => {
+                    return Err(Error::from_raw_os_error(-code));
                 }
                 NetlinkPayload::Error(_) | NetlinkPayload::Done(_) => return Ok(entries),
                 _ => {}

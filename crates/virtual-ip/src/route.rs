@@ -49,15 +49,12 @@ pub(crate) fn remove(ip: &VirtualIp, interface: &Interface) {
 
 fn message(ip: &VirtualIp, interface: &Interface) -> RouteMessage {
     let mut message = RouteMessage::default();
-    message.header = RouteHeader {
-        address_family: family(ip.address),
-        destination_prefix_length: ip.prefix_len,
-        table: RouteHeader::RT_TABLE_MAIN,
-        protocol: RouteProtocol::Static,
-        scope: RouteScope::Link,
-        kind: RouteType::Unicast,
-        ..RouteHeader::default()
-    };
+    message.header.address_family = family(ip.address);
+    message.header.destination_prefix_length = ip.prefix_len;
+    message.header.table = RouteHeader::RT_TABLE_MAIN;
+    message.header.protocol = RouteProtocol::Static;
+    message.header.scope = RouteScope::Link;
+    message.header.kind = RouteType::Unicast;
     message.attributes = vec![
         RouteAttribute::Destination(subnet(ip.address, ip.prefix_len).into()),
         RouteAttribute::Oif(interface.index),

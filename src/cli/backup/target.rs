@@ -4,7 +4,7 @@ use clap::{ArgGroup, Args};
 use jiff::civil::DateTime;
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 use pgherd_types::{Error, Lsn, RecoveryEnd, RestoreTarget, Result, Timeline, bail, err};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 pub struct TargetArguments {
     /// Recover the commits up to this time. Without an offset, it is in this machine's time zone.
     #[arg(long, group = "target", value_name = "TIME", value_parser = |text: &str| parse_time(text, &TimeZone::system()))]
-    to_time: Option<Zoned>,
+    to_time: Option<ZonedDateTime>,
     /// Recover up to the latest restore point with this name.
     #[arg(long, group = "target", value_name = "NAME")]
     to_name: Option<String>,
@@ -30,7 +30,7 @@ pub struct TargetArguments {
 }
 
 /// A local time that daylight saving time skips or repeats is refused.
-fn parse_time(text: &str, local: &TimeZone) -> Result<Zoned> {
+fn parse_time(text: &str, local: &TimeZone) -> Result<ZonedDateTime> {
     let text = text.trim();
     let is_abbreviation = |word: &str| word.bytes().all(|it| it.is_ascii_alphabetic());
     // PostgreSQL's log puts a space before the zone.
@@ -46,9 +46,11 @@ fn parse_time(text: &str, local: &TimeZone) -> Result<Zoned> {
         let offset = Pieces::parse(&text)
             .ok()
             .and_then(|it| it.to_numeric_offset());
-        return Ok(time.to_zoned(offset.map_or(TimeZone::UTC, TimeZone::fixed)));
+        return Ok(time.to_zoned_datetime(offset.map_or(TimeZone::UTC, TimeZone::fixed)));
     }
-    let zoned = local.to_ambiguous_zoned(civil_time(&text)?).unambiguous();
+    let zoned = local
+        .to_ambiguous_zoned_datetime(civil_time(&text)?)
+        .unambiguous();
     zoned.map_err(|_| {
         err!(
             "is skipped or repeated by daylight saving time",
@@ -66,7 +68,7 @@ fn civil_time(text: &str) -> Result<DateTime, &'static str> {
 
 /// The local zone decides if it uses the abbreviation. Otherwise all zones that use it at that time
 /// must agree, which `CST` and `IST` do not.
-fn with_abbreviation(time: DateTime, name: &str, local: &TimeZone) -> Result<Zoned> {
+fn with_abbreviation(time: DateTime, name: &str, local: &TimeZone) -> Result<ZonedDateTime> {
     let offset_in = |zone: TimeZone| {
         let meanings = zone.to_ambiguous_timestamp(time);
         let instants = [meanings.earlier(), meanings.later()];
@@ -88,7 +90,9 @@ fn with_abbreviation(time: DateTime, name: &str, local: &TimeZone) -> Result<Zon
             .collect(),
     };
     match Vec::from_iter(offsets).as_slice() {
-        [offset] => time.to_zoned(TimeZone::fixed(*offset)).map_err(Error::new),
+        [offset] => time
+            .to_zoned_datetime(TimeZone::fixed(*offset))
+            .map_err(Error::new),
         [] => bail!(
             "no time zone uses {name} at that time",
             hint = "replace it with an offset, such as +01"

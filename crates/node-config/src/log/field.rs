@@ -3,7 +3,7 @@
 //! They are named as in Python's `logging`, because existing configurations use these names in
 //! `log.format`.
 
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 use jiff::fmt::strtime;
 use log::Record;
 use pgherd_types::{Error, Result, err};
@@ -57,7 +57,7 @@ impl Field {
     }
 
     /// The value as text. `date_format` is for `strftime`. Without it, the time has milliseconds.
-    pub fn value(self, record: &Record, now: &Zoned, date_format: Option<&str>) -> String {
+    pub fn value(self, record: &Record, now: &ZonedDateTime, date_format: Option<&str>) -> String {
         match self {
             Self::Time => time(now, date_format),
             Self::Level => super::levels::Level::of(record).name().to_owned(),
@@ -77,12 +77,12 @@ impl Field {
 
 /// Checks that `strftime` understands the format.
 pub fn check_date_format(format: &str) -> Result<()> {
-    strtime::format(format, &Zoned::now())
+    strtime::format(format, &ZonedDateTime::now())
         .map(drop)
         .map_err(Error::new)
 }
 
-fn time(now: &Zoned, format: Option<&str>) -> String {
+fn time(now: &ZonedDateTime, format: Option<&str>) -> String {
     if let Some(format) = format
         && let Ok(text) = strtime::format(format, now)
     {

@@ -4,7 +4,7 @@
 //! %(message)s`, because existing configurations use it in `log.format`.
 
 use super::field::{Field, check_date_format};
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 use log::Record;
 use pgherd_types::{Result, bail};
 use serde_json::{Map, Value};
@@ -116,7 +116,7 @@ impl LineFormat {
 
     /// Always returns one line. Line breaks inside a message, such as an error of PostgreSQL,
     /// become `\n`.
-    pub fn line(&self, now: &Zoned, record: &Record) -> String {
+    pub fn line(&self, now: &ZonedDateTime, record: &Record) -> String {
         let value = |field: Field| field.value(record, now, self.date_format.as_deref());
         match &self.layout {
             Layout::Plain(parts) => plain(parts, value).replace('\n', "\\n") + "\n",
@@ -191,7 +191,7 @@ mod tests {
     use serde_json::json;
 
     fn shown(format: &LineFormat, message: &str) -> String {
-        let now: Zoned = "2026-11-21T22:00:00.0075[UTC]".parse().unwrap();
+        let now: ZonedDateTime = "2026-11-21T22:00:00.0075[UTC]".parse().unwrap();
         let mut record = Record::builder();
         let record = record
             .target("pgherd_actors::x")
