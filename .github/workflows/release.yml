@@ -53,7 +53,7 @@ jobs:
         shell: bash
         run: |
           version=${GITHUB_REF_NAME#v}
-          cp -r config/helm "$RUNNER_TEMP/chart"
+          cp -R config/helm "$RUNNER_TEMP/chart"
           sed -i "s|^image: \"\"\$|image: $REGISTRY/${GITHUB_REPOSITORY,,}:$version|" "$RUNNER_TEMP/chart/values.yaml"
           grep "^image: $REGISTRY/" "$RUNNER_TEMP/chart/values.yaml"
           "$(sh scripts/fetch-store helm)" package "$RUNNER_TEMP/chart" --version "$version" --app-version "$version" --destination "$RELEASE_DIR"
