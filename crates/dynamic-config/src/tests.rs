@@ -675,3 +675,19 @@ fn an_invalid_value_cannot_be_replaced_with_another() {
         assert_eq!(new_errors(before, after, true), []);
     }
 }
+
+/// Release 1.1 accepted these schedules, so the DCS may hold them.
+#[test]
+fn a_malformed_stored_schedule_is_reported_and_backups_continue() {
+    let with_schedule = |text| checked(&json!({"backup": {"full": text}}).to_string());
+    for text in ["0 0 * * jan", "0 0 * mon *", "0 0 * * 1,L"] {
+        let checked = with_schedule(text);
+        assert_eq!(checked.config_errors.len(), 1, "{text}");
+        assert_eq!(checked.config.backup, BackupSchedule::default(), "{text}");
+    }
+    for text in ["0 0 * jan mon", "0 0 * * 5L", "0 0 L * *"] {
+        let checked = with_schedule(text);
+        assert_eq!(checked.config_errors, [], "{text}");
+        assert_eq!(checked.config.backup.full.as_deref(), Some(text));
+    }
+}
