@@ -73,8 +73,10 @@ impl World {
     /// Why node `n` may be a primary beside another one.
     pub(super) fn split_brain_exemption(&self, n: usize) -> Option<Exemption> {
         // In maintenance mode a primary keeps running without the leader lock, and the operator
-        // is responsible for the consequences.
-        if self.evidence(n).durable.paused && self.etcd.leader() != Some(n) {
+        // is responsible for the consequences. On Consul and Kubernetes, an expired lock still
+        // names its holder.
+        let holds_lock = self.etcd.leader() == Some(n) && !self.lock_is_free();
+        if self.evidence(n).durable.paused && !holds_lock {
             return Some(Exemption::MaintenanceMode);
         }
         if self.is_unseen_standby_leader(n) {
