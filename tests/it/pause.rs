@@ -59,6 +59,7 @@ fn without_etcd_the_primary_continues_and_reacquires_the_leader_lock() {
     let writer = cluster.write();
     pause(&cluster);
     let lease = leader_key(&cluster).lease;
+    let mark = cluster.nodes[primary].log_mark();
     cluster.etcd[0].freeze();
     // Wait longer than the `ttl` of 20 seconds, as measured by acknowledged rows.
     let frozen = Instant::now();
@@ -66,6 +67,12 @@ fn without_etcd_the_primary_continues_and_reacquires_the_leader_lock() {
         PATIENCE,
         "rows are acknowledged long after the lease has expired",
         || (writer.acks().last()?.at > frozen + Duration::from_secs(23)).then_some(()),
+    );
+    cluster.nodes[primary].await_reason(mark, "Paused");
+    assert_eq!(
+        cluster.nodes[primary].reason_since(mark, "LeaderHoldsWithoutDcs"),
+        None,
+        "no demotion is announced"
     );
     cluster.etcd[0].thaw();
     eventually(

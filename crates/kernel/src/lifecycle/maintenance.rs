@@ -146,12 +146,15 @@ fn primary(
 ) -> Verdict {
     let ours = is_registered(cluster, control);
     match view.lock(now.mono) {
+        LeaderLock::Held { .. } | LeaderLock::NotHeld if view.dcs_lost_since.is_some() => hold(
+            view,
+            err!(
+                "DCS is not accessible; continuing to run as primary",
+                hint = "restore this member's access to the DCS before you run pgherd resume"
+            ),
+        ),
         LeaderLock::Held { .. } => lead::leading(view, cluster, running, now),
         LeaderLock::KeyMissing { .. } => reacquire(view, now.mono),
-        LeaderLock::NotHeld if view.dcs_lost_since.is_some() => hold(
-            view,
-            err!("DCS is not accessible; continuing to run as primary"),
-        ),
         LeaderLock::NotHeld if view.key_is_ours() => Verdict::hold(Reason::AwaitingProof),
         LeaderLock::NotHeld
             if requires_election(
@@ -308,13 +311,23 @@ mod tests {
     }
 
     #[test]
-    fn a_dcs_outage_does_not_demote_the_primary() {
-        let (mut view, now) = paused(primary()).build();
-        view.apply(Observation::DcsLost { since: now.mono }, now);
-        let later = now.after(std::time::Duration::from_secs(600));
-        let decision = crate::decide(&view, later);
-        assert_eq!(name_of(&decision.role), "Hold");
-        assert_eq!(invariants::check(&view, &decision, later), Ok(()));
+    fn a_dcs_outage_neither_demotes_the_primary_nor_announces_a_demotion() {
+        for demote_early in [false, true] {
+            let (mut view, now) = paused(primary()).build();
+            view.settings.dcs_outage_demote_early = demote_early;
+            view.apply(Observation::DcsLost { since: now.mono }, now);
+            // The lease expires during these 600 seconds.
+            for seconds in 0..=600 {
+                let later = now.after(std::time::Duration::from_secs(seconds));
+                let decision = crate::decide(&view, later);
+                assert_eq!(
+                    (name_of(&decision.role).as_str(), decision.reason.id()),
+                    ("Hold", "Paused"),
+                    "after {seconds} s"
+                );
+                assert_eq!(invariants::check(&view, &decision, later), Ok(()));
+            }
+        }
     }
 
     #[test]
