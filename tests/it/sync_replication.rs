@@ -504,6 +504,15 @@ fn a_cascading_standby_replaces_its_source_during_a_freeze_a_restart_and_a_drain
     await_cascade();
     cluster.await_acks(&writer, 20);
 
+    // The drain is judged by the member keys. A position that pg3 can only have received from pg2
+    // shows that its key is newer than the reconnection.
+    let position = cluster.nodes[0].sql("SELECT pg_current_wal_lsn() - '0/0'");
+    let position: u64 = position[0].parse().unwrap();
+    eventually(PATIENCE, "pg3 has published that it streams", || {
+        let key = member_key(&cluster, 2);
+        (key["xlog_location"].as_u64()? >= position && key["replication_state"] == "streaming")
+            .then_some(())
+    });
     cluster.run(0, &["member", "drain", "pg2"]);
     await_standbys(&cluster, "pg1", &["pg3"], 0);
     // The leader bypasses a source only for a limited time, so the drain itself must be the cause.
