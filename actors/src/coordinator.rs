@@ -31,6 +31,8 @@ pub use config::ConfigTree;
 pub use dispatch::Links;
 
 use crate::address_keeper::AddressHandle;
+use crate::background_record::BackgroundRecord;
+use crate::cluster_record::ClusterRecord;
 use crate::failsafe_record::FailsafeRecord;
 use crate::fence_keeper::FenceHandle;
 use crate::mailbox;
@@ -50,7 +52,7 @@ use pgherd_messages::coordinator::*;
 use pgherd_messages::events::EventInput;
 use pgherd_messages::postgres_monitor::MonitorCommand;
 use pgherd_messages::postgres_operator::OperatorCommand;
-use pgherd_types::{Error, Instant, NodeStatus, Now, Operation};
+use pgherd_types::{Error, Instant, KnownCluster, NodeStatus, Now, Operation};
 use pooler_log::PoolerLog;
 use reason_log::ReasonLog;
 use serde_json::json;
@@ -78,6 +80,7 @@ pub struct Coordinator {
     failsafe_acks: FailsafeRecord,
     fencing_votes: VoteKeeper,
     dcs_progress: watch::Sender<Option<DcsProgress>>,
+    known_cluster: watch::Sender<Option<Arc<KnownCluster>>>,
     vote_requests: early::VoteRequests,
     dcs_probe: early::DcsProbe,
     waiting: requests::Waiting,
@@ -119,6 +122,8 @@ pub struct CoordinatorParts {
     pub fencing_votes: VoteRecord,
     /// Persists how far the cluster's keys have advanced.
     pub dcs_progress: ProgressRecord,
+    /// Persists the DCS in use and the other members.
+    pub known_cluster: ClusterRecord,
     /// Persists operators' requests across agent restarts.
     pub requests: RequestRecords,
     pub recorded_requests: RecordedRequests,
@@ -136,6 +141,7 @@ impl Coordinator {
         Self {
             fencing_votes: VoteKeeper::start(parts.fencing_votes, records.fencing_vote.clone()),
             dcs_progress: parts.dcs_progress.keep(records.dcs_progress.clone()),
+            known_cluster: parts.known_cluster.keep(records.known_cluster.clone()),
             records,
             kernel: parts.kernel,
             scope: parts.scope,
@@ -214,6 +220,10 @@ impl Coordinator {
         self.fencing_votes.keep(persist.fencing_vote.clone());
         if persist.dcs_progress != self.records.dcs_progress {
             self.dcs_progress.send_replace(persist.dcs_progress.clone());
+        }
+        if persist.known_cluster != self.records.known_cluster {
+            self.known_cluster
+                .send_replace(persist.known_cluster.clone());
         }
         self.fence.paused(persist.paused);
         self.fence

@@ -43,16 +43,19 @@
 //! # State files for the next agent
 //!
 //! `failsafe_record` (failsafe acknowledgements), `vote_record` (the fencing vote),
-//! `progress_record` (how far the DCS has advanced), `request_records` (operators' requests) and
-//! `last_lease` (the lease after a graceful shutdown).
+//! `progress_record` (how far the DCS has advanced), `cluster_record` (the DCS in use and the other
+//! members), `request_records` (operators' requests) and `last_lease` (the lease after a graceful
+//! shutdown). `background_record` writes those on which no command depends.
 //!
 //! `mailbox` has the functions with which all actors send messages.
 
 pub mod address_keeper;
+mod background_record;
 mod backlog_keeper;
 mod backup_keeper;
 mod cache_keeper;
 pub mod callbacks;
+pub mod cluster_record;
 pub mod cluster_requests;
 pub mod conditions;
 pub mod coordinator;

@@ -1,20 +1,13 @@
 //! Records how far the cluster's keys have advanced, so that an agent that starts after the DCS was
 //! restored from a backup still notices the rollback.
 
-use crate::conditions::host::STATE_FILE_UNWRITABLE;
+use crate::background_record::BackgroundRecord;
 use pgherd_kernel::{ClusterRole, DcsProgress};
-use pgherd_process::task;
-use pgherd_process::task::spawn_blocking;
 use pgherd_state_file::{StateFile, names};
 use pgherd_types::{SystemId, Timeline};
 use serde_json::Value;
 use std::fs;
-use std::io::Result;
 use std::path::Path;
-use std::time::Duration;
-use tokio::sync::watch;
-
-const PROGRESS_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The first line has the system identifier, the highest reserved timeline and, if the `sync` key
 /// exists, its revision. It may end with the cluster's role. The second is a JSON array of the
@@ -48,11 +41,18 @@ impl ProgressRecord {
             },
         })
     }
+}
 
-    fn write(&self, progress: Option<DcsProgress>) -> Result<()> {
-        let Some(progress) = progress else {
-            return self.file.remove();
-        };
+impl BackgroundRecord for ProgressRecord {
+    type Value = DcsProgress;
+    const SUBJECT: &'static str = "DCS progress";
+    const UNNOTICED: &'static str = "that the DCS was restored from a backup";
+
+    fn file(&self) -> &StateFile {
+        &self.file
+    }
+
+    fn encode(progress: &DcsProgress) -> String {
         let sync = progress
             .sync
             .map_or_else(String::new, |it| format!(" {it}"));
@@ -64,34 +64,7 @@ impl ProgressRecord {
         let (system, timeline) = (progress.system.0, progress.timeline.0);
         let members = progress.members.iter().map(|name| name.member().0.as_str());
         let members: Value = members.collect();
-        self.file
-            .write(format!("{system} {timeline}{sync}{role}\n{members}\n"))
-    }
-
-    /// Writes every new value of the returned channel in the background. Nothing waits for the
-    /// disk: an outdated record only leaves the detection to the other members. Needs a running
-    /// actix system.
-    pub fn keep(self, found: Option<DcsProgress>) -> watch::Sender<Option<DcsProgress>> {
-        let (sender, mut changes) = watch::channel(found);
-        task::spawn(async move {
-            while changes.changed().await.is_ok() {
-                let (record, progress) = (self.clone(), changes.borrow_and_update().clone());
-                let written = spawn_blocking(move || record.write(progress)).await;
-                let Ok(Err(cause)) = written else {
-                    STATE_FILE_UNWRITABLE.clear_for("DCS progress");
-                    continue;
-                };
-                let text = format!(
-                    "could not write {}: {cause}; after a restart, this agent may not notice that \
-                     the DCS was restored from a backup",
-                    self.file.path().display()
-                );
-                STATE_FILE_UNWRITABLE.set_for("DCS progress", Some(text));
-                tokio::time::sleep(PROGRESS_RETRY_INTERVAL).await;
-                changes.mark_changed();
-            }
-        });
-        sender
+        format!("{system} {timeline}{sync}{role}\n{members}\n")
     }
 }
 
@@ -118,7 +91,7 @@ mod tests {
             Some(progress(revision, ClusterRole::Restored)),
             None,
         ] {
-            record.write(written.clone()).unwrap();
+            record.write(written.as_ref()).unwrap();
             assert_eq!(record.read(), written);
         }
         fs::write(dir.path().join("dcs-progress"), "7 2").unwrap();

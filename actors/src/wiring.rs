@@ -26,6 +26,7 @@
 
 use crate::backup_keeper::BackupKeeper;
 use crate::callbacks::{Announce, Callbacks};
+use crate::cluster_record::ClusterRecord;
 use crate::cluster_requests::{ClusterRequests, SharedDcs};
 use crate::coordinator::{ConfigTree, Coordinator, CoordinatorParts, Links};
 pub use crate::dcs_watcher::Refusal;
@@ -227,6 +228,8 @@ pub fn start(parts: NodeParts) -> RunningNode {
         let (failsafe_acks, fencing_votes) =
             (FailsafeRecord::new(state_dir), VoteRecord::new(state_dir));
         let dcs_progress = ProgressRecord::new(state_dir);
+        let known_cluster = ClusterRecord::new(state_dir);
+        let (progress, dcs_location) = (dcs_progress.read(), parts.dcs.location());
         let requests = RequestRecords::new(state_dir, &parts.postgres.options().data_dir);
         let records = Records {
             leader_grant: parts.inherited.leader_grant,
@@ -237,11 +240,13 @@ pub fn start(parts: NodeParts) -> RunningNode {
                 false => RecordedVote::Nothing, // the vote could be neither used nor withdrawn
             },
             failsafe_acks: failsafe_acks.read(),
-            dcs_progress: dcs_progress.read(),
+            known_cluster: known_cluster.read(progress.as_ref(), &dcs_location),
+            dcs_progress: progress,
         };
         let startup = Startup {
             me: Me {
                 store: parts.dcs.description(),
+                dcs_location,
                 ..parts.me
             },
             settings,
@@ -258,6 +263,7 @@ pub fn start(parts: NodeParts) -> RunningNode {
             failsafe_acks,
             fencing_votes,
             dcs_progress,
+            known_cluster,
             recorded_requests: requests.read(),
             requests,
             scope: parts.scope,

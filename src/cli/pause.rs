@@ -82,6 +82,12 @@ async fn toggle(session: &Session<'_>, arguments: &PauseArguments, pause: bool) 
     session
         .console
         .print(format!("Success: cluster management is {done}"))?;
+    for name in cluster.unfenced_members().into_iter().filter(|_| !pause) {
+        session.console.warn(err!(
+            "no member is promoted, because {name} may still be a primary",
+            hint = "see pgherd status"
+        ));
+    }
     Ok(Verdict::Done)
 }
 

@@ -90,5 +90,6 @@ mod sync_deaths;
 mod sync_replication;
 mod targets;
 mod ttl;
+mod unfenced_primary;
 mod walk;
 mod watchdog;

@@ -17,7 +17,7 @@ use pgherd_messages::cluster_requests::{Reply, RequestFailover};
 use pgherd_types::NodeStatus;
 use pgherd_types::{
     Cluster, DcsError, DcsWrite, FailoverKey, Member, MemberName, PeerReport, PeerResponse,
-    PeerTarget, RefusedRequest, Revision, RevisionGuard, Schedule, Settings, err,
+    PeerTarget, RefusedRequest, Revision, RevisionGuard, Schedule, Settings, Silence, err,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,7 +34,18 @@ pub(super) async fn perform(access: &Access, request: RequestFailover) -> Result
         read_at,
         settings,
     } = access.cluster().await?;
-    let is_last_resort = request.leader.is_none() && !leader_serves(access, &cluster).await;
+    let leader = match request.leader {
+        None => probe_leader(access, &cluster).await,
+        Some(_) => None,
+    };
+    let leader_serves = matches!(
+        leader,
+        Some(PeerResponse::Status(_) | PeerResponse::Unreadable(_))
+    );
+    let is_last_resort = request.leader.is_none() && !leader_serves;
+    if is_last_resort && !request.primary_is_down {
+        require_fenced_primary(&request, &cluster, &settings, leader.as_ref())?;
+    }
     // Such a candidate joins the quorum when the leader sees the request, so the leader validates it.
     let joins_quorum = request.allow_unfit
         && settings.sync_mode() == pgherd_types::SyncMode::Quorum
@@ -233,12 +244,50 @@ fn candidates<'a>(
 }
 
 /// The lock and the member key of a failed leader remain until its lease expires.
-async fn leader_serves(access: &Access, cluster: &Cluster) -> bool {
+async fn probe_leader(access: &Access, cluster: &Cluster) -> Option<PeerResponse> {
     let leader = cluster.leader_member().filter(|it| it.doc.is_running());
-    let reports = probe(access, leader.as_slice(), "failover").await;
-    reports
-        .iter()
-        .any(|it| !matches!(it.response, PeerResponse::Silent(_)))
+    let mut reports = probe(access, leader.as_slice(), "failover").await;
+    Some(reports.pop()?.response)
+}
+
+/// Refuses a manual failover that the election would hold back for lack of evidence.
+fn require_fenced_primary(
+    request: &RequestFailover,
+    cluster: &Cluster,
+    settings: &Settings,
+    leader: Option<&PeerResponse>,
+) -> Result<(), Reply> {
+    let Some(candidate) = &request.candidate else {
+        return Ok(());
+    };
+    let is_unreachable = matches!(leader, Some(PeerResponse::Silent(Silence::Unreachable(_))));
+    let paused_leader = cluster.leader_member().filter(|it| it.doc.pause);
+    let unfenced = Vec::from_iter(cluster.unfenced_members().iter().map(|it| it.as_str()));
+    let cause = if let Some(leader) = paused_leader.filter(|_| is_unreachable) {
+        format!(
+            "{} is unreachable, and a primary is not fenced in maintenance mode",
+            leader.name
+        )
+    } else if !unfenced.is_empty() {
+        format!(
+            "{} may still be a primary, because fencing was disabled by maintenance mode or a \
+             change of the DCS",
+            unfenced.join(", ")
+        )
+    } else if cluster.may_have_failsafe_primary(settings, candidate) {
+        format!(
+            "{candidate} is not in the failsafe key, so the former primary may still be running \
+             in failsafe mode"
+        )
+    } else {
+        return Ok(());
+    };
+    let command = FailoverKey::command(candidate, true);
+    let text = err!(
+        "failover is not possible: {cause}",
+        hint = "make sure that it is down, then run {command}"
+    );
+    Err(Reply::new(412, text))
 }
 
 pub(super) async fn probe(access: &Access, members: &[&Member], purpose: &str) -> Vec<PeerReport> {
@@ -268,19 +317,6 @@ fn judge(
     reports: &[PeerReport],
     is_last_resort: bool,
 ) -> Result<(), Reply> {
-    if let Some(candidate) = &request.candidate
-        && is_last_resort
-        && !request.primary_is_down
-        && cluster.needs_down_statement(settings, candidate)
-    {
-        let command = cluster.failover_command(settings, candidate);
-        let text = err!(
-            "failover is not possible: {candidate} is not in the failsafe key, so the former \
-             primary may still be running in failsafe mode",
-            hint = "make sure that it is down, then run {command}"
-        );
-        return Err(Reply::new(412, text));
-    }
     let key = key_of(request);
     let operator_override = request.leader.is_none();
     let requirements = Requirements {

@@ -150,6 +150,7 @@ pub(super) fn severity(reason: &Reason) -> log::Level {
             is_unexpected: true,
             ..
         }
+        | Reason::PrimaryMayBeRunning { .. }
         | Reason::NotInFailsafeTopology
         | Reason::AddressChanged { .. }
         | Reason::RestoreWouldLoseCommits

@@ -6,6 +6,7 @@ mod slow_network;
 use actix::prelude::*;
 use pgherd_actors::address_keeper::AddressHandle;
 use pgherd_actors::callbacks::Announce;
+use pgherd_actors::cluster_record::ClusterRecord;
 use pgherd_actors::coordinator::{ConfigTree, Coordinator, CoordinatorParts, Links};
 use pgherd_actors::failsafe_record::FailsafeRecord;
 use pgherd_actors::fence_keeper::{self, FenceHandle, Watch};
@@ -138,6 +139,7 @@ fn start(
         config,
         failsafe_acks: FailsafeRecord::new(state_dir),
         dcs_progress: ProgressRecord::new(state_dir),
+        known_cluster: ClusterRecord::new(state_dir),
         fencing_votes: VoteRecord::new(state_dir),
         requests: RequestRecords::new(state_dir, state_dir),
         recorded_requests: RecordedRequests::default(),

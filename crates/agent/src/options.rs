@@ -47,6 +47,7 @@ pub fn me(settings: &NodeSettings, fingerprint: Option<String>, upgrade: Upgrade
         upgrade,
         backup: settings.backup.as_ref().map(|_| Default::default()),
         store: StoreDescription::default(),
+        dcs_location: String::new(),
         replica_ips: settings
             .virtual_ips
             .iter()

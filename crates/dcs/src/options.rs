@@ -72,6 +72,22 @@ impl DcsOptions {
         }
     }
 
+    /// The kind of DCS and the location of the cluster's keys in it. Members with different values
+    /// do not share a leader lock. The endpoints are omitted, because they change while the DCS stays
+    /// the same.
+    pub fn location(&self) -> String {
+        let kind = match &self.backend {
+            Backend::Etcd { api, .. } if *api == EtcdApi::V2 => "etcd",
+            Backend::Etcd { .. } => "etcd3",
+            Backend::Consul(_) => "consul",
+            Backend::ZooKeeper { .. } => "zookeeper",
+            Backend::Kubernetes { objects, .. } => {
+                return format!("kubernetes:{}/{}", objects.namespace, self.scope);
+            }
+        };
+        format!("{kind}:{}", self.layout().prefix())
+    }
+
     /// Applies new endpoints, certificates and credentials to every client that was opened with
     /// these options or a clone, from its next request on. Returns true if anything changed. A
     /// different DCS or API is ignored, because it requires a restart.

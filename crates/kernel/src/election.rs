@@ -33,4 +33,5 @@ pub mod race;
 pub mod ranking;
 #[cfg(test)]
 mod skipped_timeline_tests;
+mod unfenced_members;
 pub mod unreadable;

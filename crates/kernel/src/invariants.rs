@@ -138,6 +138,12 @@ pub fn check(view: &View, decision: &Decision, now: Now) -> Result<(), Breach> {
             "taking the lock while its former holder may accept writes",
         );
     }
+    if decision.role == Action::Acquire
+        && standby.is_some_and(|server| server.in_recovery)
+        && ignores_paused_primary(view)
+    {
+        return breach("S1", "taking the lock from a primary in maintenance mode");
+    }
     for step in &decision.upkeep.early {
         if let Err((id, what)) = takeover::check(view, step) {
             return breach(id, what);
@@ -168,6 +174,17 @@ pub fn check(view: &View, decision: &Decision, now: Now) -> Result<(), Breach> {
         return breach("L1", "the next decision is not scheduled in the future");
     }
     Ok(())
+}
+
+/// The former holder has no member key that could show it stopped, and no operator has stated that.
+fn ignores_paused_primary(view: &View) -> bool {
+    let (Some(known), Some(cluster)) = (&view.known_cluster, view.cluster.get()) else {
+        return false;
+    };
+    let is_absent = |name| !cluster.members.contains_key(name);
+    Some(known.system) == view.system_id()
+        && known.paused_primary.as_ref().is_some_and(is_absent)
+        && !cluster.manual().is_some_and(|key| key.primary_is_down)
 }
 
 fn is_deposed_primary(view: &View, name: &MemberName) -> bool {

@@ -53,6 +53,7 @@ impl Node {
         view.sync.inherits_writes = records.leader_grant.is_some();
         view.unmanaged = records.unmanaged;
         view.dcs_rollback = DcsRollback::new(records.dcs_progress);
+        view.known_cluster = records.known_cluster;
         view.poolers.settings = poolers;
         view.watchdog_failed = watchdog_failed;
         view.random = random;

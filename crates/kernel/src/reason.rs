@@ -289,6 +289,13 @@ pub enum Reason {
         /// The lock is known to have been neither released nor expired.
         is_unexpected: bool,
     },
+    /// No member is promoted, because another one may be a primary that the leader lock does not
+    /// fence: it was the primary in maintenance mode, or may still use another DCS.
+    PrimaryMayBeRunning {
+        members: Vec<MemberName>,
+        /// The DCS is empty or different from the one that this member has used.
+        is_new_dcs: bool,
+    },
     /// This node does not run for leader because it has acknowledged a primary that is running in
     /// failsafe mode.
     #[strum(serialize = "FailsafePromised")]

@@ -22,6 +22,7 @@ pub(crate) fn of_running(view: &View, cluster: &Cluster, running: &RunningServer
         site: view.me.site.clone(),
         system: view.system_id(),
         published_by: timeline.map(|timeline| (view.me.name.clone(), timeline)),
+        is_unfenced: view.settings.pause && !running.in_recovery,
         padding: view.server.wal_padding(),
         early_failovers: extended(
             view,
@@ -58,6 +59,7 @@ pub(crate) fn of_refusing(
     let optime = primary.position()?.max(published.optime);
     (cluster.status_is_leaders && published.published_by == Some(author)).then(|| StatusKey {
         optime,
+        is_unfenced: view.settings.pause,
         ..published.clone()
     })
 }
@@ -96,6 +98,7 @@ pub(crate) fn of_release(view: &View, published: &StatusKey, control: &ControlDa
     let is_final = control.state == ControlState::ShutDown;
     StatusKey {
         ended_on: is_final.then(|| control.wal_timeline()),
+        is_unfenced: false,
         ..status
     }
 }

@@ -32,6 +32,7 @@ fn member(name: &str, lease: LeaseId, role: Role) -> (MemberName, Member) {
         timeline: Some(Timeline(1)),
         commits_wait: true,
         detects_rollback: true,
+        unfenced_members: Default::default(),
         ..MemberDoc::default()
     };
     (

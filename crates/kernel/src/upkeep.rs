@@ -535,7 +535,8 @@ impl<'v> UpkeepPlanner<'v> {
         if status == cluster.status && cluster.status_is_leaders {
             return;
         }
-        if self.now < due && status.consumer_slots == cluster.status.consumer_slots {
+        let is_urgent = status.is_unfenced != cluster.status.is_unfenced;
+        if self.now < due && !is_urgent && status.consumer_slots == cluster.status.consumer_slots {
             return self.wake(due);
         }
         if let Some(optime) = slots::legacy_optime(cluster, status.optime) {

@@ -116,6 +116,7 @@ impl World {
                 fencing_vote: node.recorded_fencing_vote.clone(),
                 failsafe_acks: node.recorded_failsafe_acks.clone(),
                 dcs_progress: node.recorded_dcs_progress.clone(),
+                known_cluster: node.recorded_cluster.clone(),
             },
             watchdog_failed: node.watchdog_unusable_until > self.now,
             random,
@@ -208,6 +209,7 @@ impl World {
         node.recorded_fencing_vote = records.fencing_vote;
         node.recorded_failsafe_acks = records.failsafe_acks;
         node.recorded_dcs_progress = records.dcs_progress;
+        node.recorded_cluster = records.known_cluster;
     }
 
     /// The reason for the last decision of node `n`, for the message of a violation.

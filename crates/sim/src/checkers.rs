@@ -5,7 +5,8 @@
 //! - Liveness: `liveness`, `leadership`, `deadlines`.
 //! - Cluster operations: `operations`, `restore`.
 //! - What the members report: `statements`.
-//! - Shared by the checkers: `eligibility`, `evidence`, `lock_loss`, `rollback`, `exemptions`.
+//! - Shared by the checkers: `eligibility`, `evidence`, `lock_loss`, `unfenced`, `rollback`,
+//!   `exemptions`.
 //!
 //! An exemption follows from the simulated world, which includes the observations that an agent
 //! has received ([`evidence`]), and never from the kernel's state. The exceptions are the
@@ -16,8 +17,8 @@
 //! # Exemptions for operator actions
 //!
 //! - Deleting the leader key: S1 to S3 and S5, for `ttl`.
-//! - Maintenance mode: S1, S3, S5, A3 and A4 for a primary without a valid leader lock, until shortly
-//!   after its agent has seen the mode end.
+//! - Starting a primary with `pg_ctl` in maintenance mode: S1, S3, S5, A3 and A4 for that server, until
+//!   shortly after its agent has seen the mode end.
 //! - A manual failover to a named member: S3, S5 and durability, for three times `ttl` after the
 //!   request and after the start of its election. Lost commits are counted.
 //! - Disabling the synchronous mode or corrupting the `sync` key: S3 and S5, until a primary
@@ -47,6 +48,8 @@
 //!   have expired. A member that has missed the renewal sees the expiry that it expected.
 //! - The former leader may still accept writes, and a fault hides whether it has stopped: L4 for
 //!   `ttl` ([`lock_loss`]).
+//! - A primary may still be in maintenance mode or use another DCS, and cannot report its state: L4
+//!   until it does ([`unfenced`]).
 //! - The member key of a former holder outlasts its lock and its responses are unusable: L4 until
 //!   that key expires, because the key is the only evidence of its role.
 //! - The DCS has gone back in time and a member cannot report its position: L4 for every member
@@ -77,6 +80,7 @@ pub mod safety;
 pub mod slots;
 pub mod statements;
 pub mod sync;
+pub mod unfenced;
 
 use crate::postgres::Data;
 use pgherd_types::{Timeline, WalPadding};
@@ -127,6 +131,9 @@ pub struct Checks {
     pub last_padding: Option<(usize, WalPadding)>,
     /// How the leader lock last ended.
     pub lock_loss: Option<lock_loss::LockLoss>,
+    pub paused_holder: Option<unfenced::PausedHolder>,
+    /// All members have moved to another DCS, which has not had a leader yet.
+    pub awaits_moved_members: bool,
     pub interruptions: Vec<lock_loss::Interruptions>,
     /// The timelines whose primary lost the leader lock in an early failover.
     pub early_failovers: BTreeSet<Timeline>,
@@ -166,6 +173,8 @@ impl Checks {
             pause_wanted_at: 0,
             last_padding: None,
             lock_loss: None,
+            paused_holder: None,
+            awaits_moved_members: false,
             interruptions: vec![Default::default(); nodes],
             early_failovers: BTreeSet::new(),
             protected_timelines: BTreeSet::new(),

@@ -138,6 +138,13 @@ pub fn next_revision(cluster: &Cluster) -> Revision {
 }
 
 impl Etcd {
+    /// An empty store whose lease IDs differ from those of this one.
+    pub fn successor(&self) -> Self {
+        Self {
+            last_lease: self.last_lease + REVISION_BUMP,
+            ..Self::default()
+        }
+    }
     pub fn snapshot(&self) -> Snapshot {
         Snapshot {
             cluster: self.cluster.clone(),

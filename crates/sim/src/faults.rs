@@ -137,6 +137,8 @@ pub enum Fault {
     /// `pgherd store recover` replaces the store, with a copy of the keys from the start of the fault
     /// (dedicated runs only).
     StoreRecovered,
+    /// An operator stops the node's service, and starts it with another DCS (dedicated runs only).
+    DcsChanged,
     /// An operator restarts PostgreSQL with `pg_ctl`, bypassing the agent.
     HandRestart,
     /// A connection pooler hangs (scenarios only).
@@ -579,7 +581,7 @@ impl World {
                 self.push(over, end);
             }
             Fault::ManualConninfo => return self.edit_conninfo(n),
-            Fault::Shutdown | Fault::MachineShutdown => {
+            Fault::Shutdown | Fault::MachineShutdown | Fault::DcsChanged => {
                 if self.nodes[n].agent.is_none() {
                     return false;
                 }
@@ -772,6 +774,7 @@ impl World {
             let node = &mut self.nodes[n];
             node.down += 1;
             (node.recorded, node.recorded_unmanaged) = (None, true);
+            node.recorded_cluster = None;
             (node.fence, node.fence_at) = (FenceOrder::Disarmed, u64::MAX);
             let later = if n == primary {
                 PRIMARY_AGENT_DELAY_MS
@@ -894,6 +897,9 @@ impl World {
                 node.reachable_since = self.now;
             }
         }
+        if fault == Fault::DcsChanged {
+            self.move_to_next_dcs(n);
+        }
         match fault {
             Fault::SlowOperator => self.nodes[n].operator_slow = 0,
             Fault::CertificateRefused | Fault::AddressOfAnother => {
@@ -921,6 +927,7 @@ impl World {
             | Fault::DiskRestoredWithinLease
             | Fault::DiskRestoredAfterLease
             | Fault::MachineShutdown
+            | Fault::DcsChanged
             | Fault::Shutdown => {
                 self.nodes[n].down -= 1;
                 if self.nodes[n].down == 0 {

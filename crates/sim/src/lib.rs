@@ -9,8 +9,8 @@
 //! - PostgreSQL: `postgres`, `server`, `storage`, `hot_standby`, `sync_rep`, `walsenders`, `slots`,
 //!   `archive`, `base_backup`.
 //! - Its users: `client`, `consumers`, `requests`, `remote`.
-//! - Faults: `faults`, `hangs`, `disks`, `disk_restore`, `dcs_rollback`, `foreign_receiver`,
-//!   `pod_deletion`.
+//! - Faults: `faults`, `hangs`, `disks`, `disk_restore`, `dcs_rollback`, `dcs_change`,
+//!   `foreign_receiver`, `pod_deletion`.
 //! - Dedicated runs: `operations`, `disturbances`, `outages`, `slow_primary`, `slow_links`,
 //!   `sites`, `challenges`, `new_connections`.
 //! - Verification: `checkers`, `mutants`, `digest`.
@@ -25,6 +25,7 @@ pub mod client;
 pub mod configuration;
 pub mod consumers;
 pub mod dcs;
+pub mod dcs_change;
 pub mod dcs_rollback;
 pub mod digest;
 pub mod disk_restore;

@@ -13,10 +13,11 @@ use crate::store::Timers;
 use crate::world::Ev;
 use pgherd_kernel::{DcsProgress, FailsafeAcks, Me, Reason, RecordedVote, Startup};
 use pgherd_types::{
-    AddressClaim, FenceOrder, Instant, LeaseGrant, LeaseId, Lsn, Operation, OperationId,
-    PeerReport, Timeline,
+    AddressClaim, FenceOrder, Instant, KnownCluster, LeaseGrant, LeaseId, Lsn, Operation,
+    OperationId, PeerReport, Timeline,
 };
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A boot-time clock with an offset and drift.
@@ -202,6 +203,7 @@ pub struct Node {
     /// State file: the failsafe acknowledgements given since the last boot.
     pub recorded_failsafe_acks: Option<FailsafeAcks>,
     pub recorded_dcs_progress: Option<DcsProgress>,
+    pub recorded_cluster: Option<Arc<KnownCluster>>,
     /// State file: the fencing vote.
     pub recorded_fencing_vote: RecordedVote,
     /// For an injected bug: the position from the last health check before the fencing vote.
@@ -219,6 +221,8 @@ pub struct Node {
     /// The fence order for which PostgreSQL has already been stopped.
     pub fence_stopped: Option<FenceOrder>,
     /// The node is exempt from S1 until this time, for this cause.
+    /// The postmaster that an operator has last started with `pg_ctl`.
+    pub manual_pid: Option<u64>,
     pub exempt_until: Option<(u64, Exemption)>,
     /// When the node last started or was affected by a fault.
     pub disturbed_at: u64,
@@ -320,6 +324,7 @@ impl Node {
             recorded_unmanaged: false,
             recorded_failsafe_acks: None,
             recorded_dcs_progress: None,
+            recorded_cluster: None,
             recorded_fencing_vote: RecordedVote::Nothing,
             position_before_vote: None,
             recorded_promotion: false,
@@ -328,6 +333,7 @@ impl Node {
             fence_at: u64::MAX,
             address: AddressClaim::Absent,
             fence_stopped: None,
+            manual_pid: None,
             exempt_until: None,
             disturbed_at: 0,
             etcd_retry_at: 0,

@@ -110,6 +110,7 @@ impl World {
                 format!("n{}    PostgreSQL is started manually", n + 1)
             });
             self.pg_start(n, primary);
+            self.nodes[n].manual_pid = Some(self.nodes[n].pg.pid);
         }
     }
 

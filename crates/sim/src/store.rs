@@ -142,6 +142,9 @@ pub struct Reading {
 impl World {
     /// Executes a request of node `n`.
     pub fn serve(&mut self, n: usize, sent: &Sent) -> Response {
+        if let Some(reply) = self.serve_on_next_dcs(n, &sent.request) {
+            return Response::Plain(reply);
+        }
         let status = match &sent.request {
             Request::Write(_, write) if matches!(**write, DcsWrite::Status(_)) => write,
             _ => return self.serve_on_store(n, sent),

@@ -5,6 +5,7 @@ use crate::agent::ProbeResponse;
 use crate::checkers::Checks;
 use crate::checkers::lock_loss::LossCause;
 use crate::client::Ledger;
+use crate::dcs_change::NextDcs;
 use crate::digest::Digest;
 use crate::early::{EarlyRequest, EarlyResponse};
 use crate::etcd::{Etcd, Snapshot};
@@ -339,6 +340,7 @@ pub struct World {
     pub setup: Setup,
     /// The keys, on every store.
     pub etcd: Etcd,
+    pub next_dcs: Option<NextDcs>,
     pub store: StoreState,
     /// A backup of etcd that is going to be restored.
     pub backup: Option<Snapshot>,
@@ -413,6 +415,7 @@ impl World {
             sync: setup.settings.sync,
             setup,
             etcd: Etcd::default(),
+            next_dcs: None,
             store: StoreState::default(),
             backup: None,
             base_backup: None,

@@ -241,6 +241,18 @@ fn a_rollback_of_any_store_loses_no_commit() {
 }
 
 #[test]
+fn members_that_move_to_another_dcs_one_at_a_time_never_have_two_primaries() {
+    let summary = explore(1..151, 3, Setup::changing_dcs);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    let expected = [
+        "happened:all members moved to another DCS",
+        "reason:PrimaryMayBeRunning",
+    ];
+    let missing = summary.missing(expected.into_iter().map(str::to_owned));
+    assert_eq!(missing, [""; 0]);
+}
+
+#[test]
 fn the_first_election_after_a_recovery_of_the_store_loses_no_commit() {
     let summary = explore(1..301, 3, Setup::recovering_store);
     assert!(summary.failures.is_empty(), "{:#?}", summary.failures);

@@ -50,6 +50,8 @@ pub const DISK_RESERVE: &str = "disk-reserve";
 
 /// How far the cluster's keys have advanced, to detect a restored DCS.
 pub const DCS_PROGRESS: &str = "dcs-progress";
+/// The DCS in use, the other members, and a primary that may still be in maintenance mode.
+pub const KNOWN_CLUSTER: &str = "known_cluster.json";
 /// The passwords with which a restarted agent resumes its ZooKeeper session.
 pub const ZOOKEEPER_SESSIONS: &str = "zookeeper_sessions";
 /// The managed store: etcd's data, log and certificates.

@@ -62,6 +62,8 @@ pub struct StatusKey {
     /// The primary that had flushed its WAL up to `optime`, and its timeline. `None` if Patroni, an
     /// older release or a standby leader wrote the key.
     pub published_by: Option<(MemberName, Timeline)>,
+    /// That primary is in maintenance mode, so the expiry of its lease does not fence it.
+    pub is_unfenced: bool,
     /// The padding directly before the segment of `optime`.
     pub padding: Option<WalPadding>,
     /// The most recent timelines whose primary was replaced by an early failover, oldest first.
@@ -74,6 +76,14 @@ pub struct StatusKey {
     pub origins: Vec<TimelineOrigin>,
     /// Written by `pgherd store recover`, and removed by the first primary.
     pub recovery: Option<Box<StoreRecovery>>,
+}
+
+impl StatusKey {
+    /// The primary that has written this key in maintenance mode.
+    pub fn unfenced_primary(&self) -> Option<&MemberName> {
+        let (name, _) = self.published_by.as_ref()?;
+        self.is_unfenced.then_some(name)
+    }
 }
 
 /// The keys are a copy of unknown age, so the next election needs the position of every database.
@@ -210,10 +220,20 @@ impl Cluster {
             .as_ref()
             .is_some_and(|key| key.lease.is_none() && key.name == *member)
     }
-    /// Whether a manual failover requires the statement that the former primary is down. In
-    /// failsafe mode, any registered member may be the primary without the DCS, and without the
-    /// knowledge of an unregistered candidate. Only its member key rules that out.
+    /// Whether a manual failover requires the statement that the former primary is down.
     pub fn needs_down_statement(&self, settings: &Settings, candidate: &MemberName) -> bool {
+        !self.unfenced_members().is_empty() || self.may_have_failsafe_primary(settings, candidate)
+    }
+
+    /// The members that may be a primary without the leader lock, as the other members report.
+    pub fn unfenced_members(&self) -> BTreeSet<&MemberName> {
+        let members = self.members.values();
+        members.flat_map(|it| &it.doc.unfenced_members).collect()
+    }
+
+    /// In failsafe mode, any registered member may be the primary without the DCS, and without the
+    /// knowledge of an unregistered candidate. Only its member key rules that out.
+    pub fn may_have_failsafe_primary(&self, settings: &Settings, candidate: &MemberName) -> bool {
         let may_be_primary = |name| {
             let doc = self.doc_of(name);
             doc.is_none_or(|it| !it.is_down() && it.role != Some(Role::Replica))
@@ -224,11 +244,7 @@ impl Cluster {
 
     /// The complete command for a manual failover to this member, for hints.
     pub fn failover_command(&self, settings: &Settings, candidate: &MemberName) -> String {
-        let statement = match self.needs_down_statement(settings, candidate) {
-            true => " --primary-is-down",
-            false => "",
-        };
-        format!("pgherd failover --candidate {candidate}{statement}")
+        FailoverKey::command(candidate, self.needs_down_statement(settings, candidate))
     }
 
     /// The `operation` key also keeps the last operation after its end.

@@ -5,7 +5,8 @@
 //!   `progress_timer`, `backoff`.
 //! - The DCS: `cluster`, `settings`, `lease`, `observed_lease`, `revision`, `writes`, `store`,
 //!   `dcs_survey`.
-//! - Members: `member`, `member_name`, `kept_name`, `role`, `tags`, `site`, `member_record`.
+//! - Members: `member`, `member_name`, `kept_name`, `role`, `tags`, `site`, `member_record`,
+//!   `known_cluster`.
 //! - What a member publishes: `node_status`, `condition`, `counts`, `lag`, `progress`,
 //!   `checkpoint`, `backup`, `disk`, `host`, `network`, `program`.
 //! - The local server: `postgres`, `operation`, `upstream`, `slot`.
@@ -35,6 +36,7 @@ pub mod host;
 mod host_port;
 pub mod instant;
 pub mod kept_name;
+mod known_cluster;
 pub mod lag;
 pub mod lease;
 pub mod local_commits;
@@ -97,6 +99,7 @@ pub use failover::{FAILOVERS_MAX, FailoverCause, FailoverSummary, LeaderLoss, St
 pub use host::{AlteredValue, HostReport};
 pub use host_port::HostPort;
 pub use instant::{Instant, Now, WallTime, millis};
+pub use known_cluster::KnownCluster;
 pub use lag::{Lag, StandbyLag};
 pub use lease::{FenceDue, FenceOrder, LeaseGrant, LeaseId};
 pub use local_commits::LocalCommits;

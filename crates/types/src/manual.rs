@@ -35,6 +35,15 @@ pub struct FailoverKey {
 }
 
 impl FailoverKey {
+    /// The command that requests a manual failover, for hints.
+    pub fn command(candidate: &MemberName, primary_is_down: bool) -> String {
+        let statement = match primary_is_down {
+            true => " --primary-is-down",
+            false => "",
+        };
+        format!("pgherd failover --candidate {candidate}{statement}")
+    }
+
     /// Whether the key contains a request. A cleared key is `{}`.
     pub fn asks(&self) -> bool {
         self.leader.is_some() || self.candidate.is_some() || self.site.is_some()

@@ -91,6 +91,8 @@ pub struct MemberDoc {
     pub commits_wait: bool,
     /// pgherd extension: after a rollback of the DCS, the member does not use a restored lock.
     pub detects_rollback: bool,
+    /// pgherd extension, while the leader lock is free: the members that may be a primary anyway.
+    pub unfenced_members: BTreeSet<MemberName>,
     /// pgherd extension: the agent is stopping PostgreSQL in order to exit.
     pub shutting_down: bool,
     /// pgherd extension: the stall of this member that caused the last failover, unless
@@ -149,6 +151,12 @@ impl MemberDoc {
     pub fn is_operational(&self) -> bool {
         let is_starting = self.state == ServerPhase::Starting.as_str();
         self.is_running() || (is_starting && self.pgherd.is_some() && self.receive_lsn.is_some())
+    }
+
+    /// Whether the member accepts no writes, and cannot begin to without the leader lock.
+    pub fn is_read_only_or_down(&self) -> bool {
+        !self.may_be_leader
+            && (matches!(self.role, Some(Role::Replica | Role::StandbyLeader)) || self.is_down())
     }
 
     /// Whether PostgreSQL has exited, and is not being started.

@@ -99,7 +99,10 @@ fn during_upgrade(observed: &Observed, upgrade: &Upgrade) -> Verdict {
 /// A cause that prevents a failover to any member.
 fn obstacle(observed: &Observed) -> Option<Error> {
     if observed.status.settings.pause {
-        return Some(maintenance_mode(observed));
+        return Some(err!(
+            "automatic failover is disabled in maintenance mode",
+            hint = "run pgherd resume"
+        ));
     }
     if let Some(obstacle) = observed.store.and_then(store::obstacle) {
         return Some(err!("{obstacle}", hint = "see pgherd store status"));
@@ -117,22 +120,6 @@ fn obstacle(observed: &Observed) -> Option<Error> {
         return Some(err!("no replica can reach {}", observed.status.store));
     }
     None
-}
-
-/// A primary whose agent does not learn that the mode has ended is never fenced, so resuming can
-/// cause split-brain.
-fn maintenance_mode(observed: &Observed) -> Error {
-    const CAUSE: &str = "automatic failover is disabled in maintenance mode";
-    let leader = observed.serving_leader().filter(|_| !observed.is_outdated);
-    if leader.is_some_and(|it| !it.has_lost_dcs()) {
-        return err!("{CAUSE}", hint = "run pgherd resume");
-    }
-    let store = &observed.status.store;
-    err!(
-        "{CAUSE}",
-        hint = "first make sure that the primary is stopped, or that its agent is running and can \
-                reach {store}; then run pgherd resume"
-    )
 }
 
 fn successors<'a>(observed: &'a Observed<'a>, prediction: &Explanation) -> Vec<&'a str> {

@@ -246,31 +246,6 @@ fn an_unreachable_member_is_no_successor() {
 }
 
 #[test]
-fn the_hint_to_resume_has_a_precondition_unless_the_primary_can_reach_the_dcs() {
-    let hint = |mut case: Case| {
-        case.status.settings.pause = true;
-        case.summary().failover.text.hint().unwrap()
-    };
-    let unconditional = "run pgherd resume";
-    assert_eq!(hint(Case::new()), unconditional);
-    assert_eq!(hint(Case::new().unreachable("pg3")), unconditional);
-
-    let mut leaderless = Case::new();
-    leaderless.cluster().leader = None;
-    let mut outdated = Case::new();
-    outdated.status.dcs_lost_since = Some(NOW);
-    let no_dcs = json!({"role": "primary", "pgherd": {"dcs_lost_ms": 1}});
-    for case in [
-        leaderless,
-        outdated,
-        Case::new().reports("pg1", no_dcs),
-        Case::new().unreachable("pg1"),
-    ] {
-        assert_ne!(hint(case), unconditional);
-    }
-}
-
-#[test]
 fn a_failover_needs_the_dcs_and_no_maintenance_mode() {
     let mut paused = Case::new();
     paused.status.settings.pause = true;

@@ -146,6 +146,7 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
             .map(|ms| Stall { ms }),
         shutting_down: is_true("pgherd_shutting_down"),
         detects_rollback: is_true("pgherd_detects_rollback"),
+        unfenced_members: document.or_default("pgherd_unfenced_members"),
         certificates: certificates(document.get("pgherd_certificates")),
         poolers: poolers(document, faults),
         virtual_ips: virtual_ips(document.get("pgherd_virtual_ips")),
@@ -328,6 +329,10 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
     put("pgherd_heartbeat", json!(doc.heartbeat));
     put("pgherd_commits_wait", flag(doc.commits_wait));
     put("pgherd_detects_rollback", flag(doc.detects_rollback));
+    put(
+        "pgherd_unfenced_members",
+        unless_empty(json!(doc.unfenced_members)),
+    );
     put("pgherd_shutting_down", flag(doc.shutting_down));
     put("pgherd_stall_ms", json!(doc.stall.map(|it| it.ms)));
     put("pgherd_replay_held_up", flag(doc.replay_held_up));

@@ -15,6 +15,7 @@ const SYSTEM: &str = "pgherd_system_id";
 /// Other fields that only pgherd writes there.
 const ENDED_ON: &str = "pgherd_ended_on";
 const PUBLISHED_BY: &str = "pgherd_published_by";
+const UNFENCED: &str = "pgherd_unfenced";
 const PADDING: &str = "pgherd_padding";
 const EARLY_FAILOVERS: &str = "pgherd_early_failovers";
 const ORIGINS: &str = "pgherd_origins";
@@ -78,6 +79,7 @@ pub(super) fn status(value: &[u8], faults: &mut Faults) -> StatusKey {
             .map(Timeline),
         published_by: own_field::<(String, u32)>(&document, PUBLISHED_BY)
             .map(|(name, timeline)| (MemberName(name), Timeline(timeline))),
+        is_unfenced: own_field(&document, UNFENCED).unwrap_or_default(),
         padding: own_field(&document, PADDING).map(|(start, end)| WalPadding { start, end }),
         early_failovers: timelines(&document, EARLY_FAILOVERS),
         consumer_slots: own_field(&document, CONSUMER_SLOTS).unwrap_or_default(),
@@ -177,6 +179,9 @@ pub fn encode_status(status: &StatusKey) -> Vec<u8> {
     }
     if let Some((name, timeline)) = &status.published_by {
         document.insert(PUBLISHED_BY.into(), serde_json::json!([name, timeline.0]));
+    }
+    if status.is_unfenced {
+        document.insert(UNFENCED.into(), true.into());
     }
     if let Some(WalPadding { start, end }) = status.padding {
         document.insert(PADDING.into(), serde_json::json!([start, end]));

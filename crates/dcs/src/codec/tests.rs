@@ -47,6 +47,7 @@ fn full_member() -> MemberDoc {
         ineligible: None,
         commits_wait: false,
         detects_rollback: false,
+        unfenced_members: Default::default(),
         shutting_down: false,
         stall: None,
         supports_challenges: false,

@@ -45,6 +45,7 @@ const STATUS: DcsWrite = DcsWrite::Status(StatusKey {
     system: None,
     ended_on: None,
     published_by: None,
+    is_unfenced: false,
     padding: None,
     early_failovers: Vec::new(),
     abandoned_timelines: Vec::new(),

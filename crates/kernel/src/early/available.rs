@@ -89,8 +89,11 @@ pub fn available<'c>(
     let is_ours = !view.system_id_changed(cluster);
     let key = cluster.sync.active().filter(names_leader);
     let key = key.filter(|_| is_ours).ok_or(Unavailable::NoVoters)?;
-    if !cluster.members.contains_key(&leader.name) {
-        return Err(Unavailable::Unsupported(leader.name.clone()));
+    match cluster.doc_of(&leader.name) {
+        None => return Err(Unavailable::Unsupported(leader.name.clone())),
+        // It would never be stopped.
+        Some(doc) if doc.pause => return Err(Unavailable::MaintenanceMode),
+        Some(_) => {}
     }
     if let Some(member) = cluster.members.values().find(|it| !it.doc.early_failover) {
         return Err(Unavailable::Unsupported(member.name.clone()));
@@ -167,7 +170,9 @@ pub fn remedy(view: &View) -> Option<String> {
              synchronous_commit to on"
         ),
         Unavailable::NoChallenges(member) => format!("upgrade pgherd on {member}"),
-        Unavailable::NoTransactions(_) => "move the cluster to etcd's v3 API (etcd3)".into(),
+        Unavailable::NoTransactions(_) => {
+            "move the cluster to etcd's v3 API; see \"Changing the DCS\" in the manual".into()
+        }
         Unavailable::StandbyCluster
         | Unavailable::FailsafeHold
         | Unavailable::DcsRolledBack

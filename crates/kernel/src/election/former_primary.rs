@@ -100,7 +100,7 @@ fn holder_may_be_writable(cluster: &Cluster, lock: &VanishedLock) -> bool {
             && !holder.doc.may_be_leader
     };
     let holder = cluster.members.get(name);
-    !holder.is_some_and(|holder| is_read_only_or_down(holder) || has_released(holder))
+    !holder.is_some_and(|holder| holder.doc.is_read_only_or_down() || has_released(holder))
 }
 
 /// This node may have missed a whole term. Every promotion first reserves a timeline, so only the
@@ -110,7 +110,7 @@ fn evidence_for_any_term(view: &View, cluster: &Cluster) -> Option<FenceEvidence
         cluster
             .members
             .values()
-            .filter(|it| is_read_only_or_down(it))
+            .filter(|it| it.doc.is_read_only_or_down())
     };
     let mut own_names = BTreeSet::from([SyncName::from(&view.me.name)]);
     own_names.extend(view.former_name(cluster));
@@ -155,15 +155,10 @@ fn evidence_for_any_term(view: &View, cluster: &Cluster) -> Option<FenceEvidence
     all_have_stopped.then_some(FenceEvidence::AllMembersStopped)
 }
 
-fn is_read_only_or_down(Member { doc, .. }: &Member) -> bool {
-    !doc.may_be_leader
-        && (matches!(doc.role, Some(Role::Replica | Role::StandbyLeader)) || doc.is_down())
-}
-
 fn streams_from_primary(cluster: &Cluster, standby: &RunningServer) -> bool {
     let mut members = cluster.members.values();
     let source = members.find(|member| member.doc.endpoint() == standby.upstream);
-    standby.streaming && !source.is_some_and(is_read_only_or_down)
+    standby.streaming && !source.is_some_and(|it| it.doc.is_read_only_or_down())
 }
 
 #[cfg(test)]

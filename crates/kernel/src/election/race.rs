@@ -1,6 +1,6 @@
 //! The leader election: the cluster has no leader and PostgreSQL is running as a standby.
 //!
-//! The candidate probes every member that the agent has seen since it started, because a member
+//! The candidate probes every member that it remembers, also from before a restart, because a member
 //! whose key has expired may still be alive, and may be the primary. A member with a key has 2 s to
 //! respond. A member without one has 300 ms, so that a dead host does not delay the failover. If
 //! this node has just lost the DCS or its own key too, the DCS was probably unreachable for all
@@ -40,8 +40,8 @@ use crate::{Reason, View, registry, slots, standby_cluster};
 use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 use pgherd_types::{
-    Candidacy, Cluster, FailoverKey, Instant, MemberName, Now, PeerReport, PeerStatus, PeerTarget,
-    RunningServer, Schedule, millis,
+    Candidacy, Cluster, FailoverKey, Instant, MemberName, Now, PeerReport, PeerResponse,
+    PeerStatus, PeerTarget, RunningServer, Schedule, millis,
 };
 
 /// How long peer responses are used. A node that is not first then probes again, because the member
@@ -84,22 +84,7 @@ pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) ->
         return verdict;
     }
     if facts.is_forced() {
-        return match responses {
-            _ if !registry::omits_this_node(view, cluster) => {
-                acquire_once(view, now, Reason::Acquiring)
-            }
-            None => probe_once(
-                view,
-                election_peers(view, cluster, now),
-                now,
-                Reason::AskingPeers,
-            ),
-            Some(round) if copies::original_may_run(view, cluster, &round.reports) => {
-                let expires_at = round.requested_at + ROUND_MAX_AGE;
-                Verdict::hold_until(Reason::NotInFailsafeTopology, expires_at)
-            }
-            Some(_) => acquire_once(view, now, Reason::Acquiring),
-        };
+        return manual_failover(view, cluster, responses, now);
     }
     // A standby that has just started does not know the end of its WAL yet, and may be the most
     // advanced.
@@ -146,6 +131,39 @@ pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) ->
         .step(),
         None => probe_once(view, others, now, Reason::AskingPeers),
     }
+}
+
+/// The operator has accepted the loss of commits, so no positions are compared. The other members are
+/// probed only if one may be a primary without the lock, because a response refutes any statement.
+fn manual_failover(
+    view: &View,
+    cluster: &Cluster,
+    responses: Option<&PeerRound>,
+    now: Instant,
+) -> Verdict {
+    let peers = election_peers(view, cluster, now);
+    let may_have_primary = registry::omits_this_node(view, cluster)
+        || !view.unfenced_members(cluster).is_empty()
+        || view.absent_peers(cluster).next().is_some();
+    if !may_have_primary || peers.is_empty() {
+        return acquire_once(view, now, Reason::Acquiring);
+    }
+    let Some(round) = responses else {
+        return probe_once(view, peers, now, Reason::AskingPeers);
+    };
+    let is_primary = |report: &&PeerReport| match &report.response {
+        PeerResponse::Status(status) => status.is_primary,
+        PeerResponse::Silent(_) | PeerResponse::Unreadable(_) => false,
+    };
+    let reason = if copies::original_may_run(view, cluster, &round.reports) {
+        Reason::NotInFailsafeTopology
+    } else if let Some(primary) = round.reports.iter().find(is_primary) {
+        let peer = primary.name.clone();
+        Reason::PrimaryStillAlive { peer }
+    } else {
+        return acquire_once(view, now, Reason::Acquiring);
+    };
+    Verdict::hold_until(reason, round.requested_at + ROUND_MAX_AGE)
 }
 
 /// A lagging member becomes eligible if it can fetch the missing WAL from another standby.
@@ -487,7 +505,7 @@ fn election_peers(view: &View, cluster: &Cluster, now: Instant) -> Vec<PeerTarge
     peers
 }
 
-/// All members that this agent has seen: one whose key has just expired may still be alive, and may
+/// All members that this node remembers: one whose key has just expired may still be alive, and may
 /// be the primary. After a DCS outage all keys have expired, so every member gets the full timeout,
 /// in case a busy one has the last commits.
 pub(crate) fn peers_to_probe(view: &View, cluster: &Cluster, now: Instant) -> Vec<PeerTarget> {
@@ -506,8 +524,10 @@ pub(crate) fn peers_to_probe(view: &View, cluster: &Cluster, now: Instant) -> Ve
     // At the address of its former name, this node would probe itself.
     let former = view.former_name(cluster);
     let is_other = |name: &MemberName| former.as_ref().is_none_or(|former| former.member() != name);
+    let unseen = view.absent_peers(cluster);
     view.peers
         .api_urls()
+        .chain(unseen.filter(|(name, _)| view.peers.api_url(name).is_none()))
         .filter(|(name, _)| is_other(name))
         .map(target)
         .collect()

@@ -66,7 +66,7 @@ pub fn unregistered(it: &Facts) -> Option<Verdict> {
         .listed_members(it.settings)?
         .contains_key(it.name);
     let is_down = |key: &FailoverKey| {
-        key.primary_is_down || !it.cluster.needs_down_statement(it.settings, it.name)
+        key.primary_is_down || !it.cluster.may_have_failsafe_primary(it.settings, it.name)
     };
     let is_overridden = it.is_forced() && it.request.is_some_and(is_down);
     (!is_listed && !is_overridden).then(|| Verdict::hold(Reason::NotInFailsafeTopology))
@@ -115,6 +115,20 @@ pub fn unfenced_primary(it: &Facts) -> Option<Verdict> {
         Verdict::hold_until(reason, deadline)
     } else {
         Verdict::hold(reason).after_observation()
+    })
+}
+
+/// Another member may be a primary without the lock: it has not left maintenance mode, or may use
+/// another DCS. A manual failover needs `--primary-is-down`.
+pub fn unfenced_members(it: &Facts) -> Option<Verdict> {
+    let (view, _) = it.local?;
+    let members = view.unfenced_members(it.cluster);
+    let is_overridden = it.is_forced() && it.request.is_some_and(|key| key.primary_is_down);
+    (!members.is_empty() && !is_overridden).then(|| {
+        Verdict::hold(Reason::PrimaryMayBeRunning {
+            members: members.into_iter().collect(),
+            is_new_dcs: view.is_in_new_dcs(),
+        })
     })
 }
 

@@ -20,6 +20,7 @@ const TABLE: &[Row] = {
         row(rejects_agent,     Bars,   No,   true,  true,  "cannot query its PostgreSQL"),
         row(vetoed,            Bars,   No,   true,  true,  "was refused by pre_promote"),
         row(unregistered,      Bars,   No,   false, false, "is not in the failsafe key"),
+        row(unfenced_members,  Delays, No,   true,  false, "has no evidence that the former primary is down"),
         row(failsafe_ack,      Delays, No,   true,  false, "may have given a failsafe acknowledgement"),
         row(unfenced_primary,  Delays, No,   true,  false, "waits for the fencing of the former primary"),
         row(failed_promotion,  Bars,   Once, true,  true,  "has just failed as the primary"),

@@ -9,7 +9,8 @@
 //!
 //! When the mode ends, the fence is armed immediately. A primary without the lock has 2 s to
 //! acquire it, provided that there is no other leader and no member has been promoted since.
-//! Otherwise it is stopped. Candidates probe it before they acquire the lock.
+//! Otherwise it is stopped. No other member is promoted while that primary may still be in the mode
+//! (`election::unfenced_members`).
 //!
 //! Fencing a paused primary when another member holds the lock was rejected: it would stop the
 //! primary in exactly the situations for which the mode exists, such as restoring the DCS from a
@@ -27,7 +28,7 @@ use crate::verdict::Verdict;
 use crate::{LeaderLock, Reason, View, standby_cluster};
 use pgherd_types::{
     Cluster, ControlData, Error, Initialize, Instant, Now, PostgresState, RunningServer, Server,
-    err,
+    StatusKey, err,
 };
 
 /// The next step in maintenance mode.
@@ -101,10 +102,14 @@ fn stopped(view: &View, cluster: &Cluster, control: &ControlData, now: Instant) 
         return reason;
     }
     let until = view.server.since(TimedState::Stopped).unwrap_or(now) + view.settings.loop_wait;
-    match now < until && !view.leadership.is_aborting() {
-        true => reason.again_by(until),
-        false => release_once(view, now, None, Reason::ReleasedBecauseStopped),
+    if now < until && !view.leadership.is_aborting() {
+        return reason.again_by(until);
     }
+    let status = cluster.status.is_unfenced.then(|| StatusKey {
+        is_unfenced: false,
+        ..cluster.status.clone()
+    });
+    release_once(view, now, status, Reason::ReleasedBecauseStopped)
 }
 
 /// Starts PostgreSQL to complete an operator's request. A manually stopped primary has lost the
@@ -148,10 +153,7 @@ fn primary(
     match view.lock(now.mono) {
         LeaderLock::Held { .. } | LeaderLock::NotHeld if view.dcs_lost_since.is_some() => hold(
             view,
-            err!(
-                "DCS is not accessible; continuing to run as primary",
-                hint = "restore this member's access to the DCS before you run pgherd resume"
-            ),
+            err!("DCS is not accessible; continuing to run as primary"),
         ),
         LeaderLock::Held { .. } => lead::leading(view, cluster, running, now),
         LeaderLock::KeyMissing { .. } => reacquire(view, now.mono),

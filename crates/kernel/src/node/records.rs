@@ -4,7 +4,8 @@ use crate::early::EarlyMemory;
 use crate::state::dcs_rollback::DcsProgress;
 use crate::state::failsafe::FailsafeAcks;
 use crate::state::view::{Unmanaged, View};
-use pgherd_types::{Instant, LeaseGrant, MemberName, Revision};
+use alloc::sync::Arc;
+use pgherd_types::{Instant, KnownCluster, LeaseGrant, MemberName, Revision};
 
 /// What the next agent must know. Each [`super::Command`] states which record has to be durable
 /// before it is sent.
@@ -19,6 +20,7 @@ pub struct Records {
     /// `None` if the previous agent left no record.
     pub failsafe_acks: Option<FailsafeAcks>,
     pub dcs_progress: Option<DcsProgress>,
+    pub known_cluster: Option<Arc<KnownCluster>>,
 }
 
 impl Records {
@@ -30,6 +32,7 @@ impl Records {
             fencing_vote: RecordedVote::of(&view.early),
             failsafe_acks: Some(view.failsafe.acks().clone()),
             dcs_progress: view.dcs_rollback.progress().cloned(),
+            known_cluster: view.known_cluster.clone(),
         }
     }
 }

@@ -319,6 +319,26 @@ impl Reason {
                 "the cluster has no leader, and its last primary is not known to have stopped; \
                  waiting up to {left_s} s until that primary is fenced, to prevent split-brain"
             ),
+            Self::PrimaryMayBeRunning {
+                members,
+                is_new_dcs: false,
+            } => err!(
+                "{} may still be a primary, because fencing was disabled by maintenance mode or a \
+                 change of the DCS; no member is promoted, to prevent split-brain",
+                list(members),
+                hint = "start its agent and restore its access to {store}; if its PostgreSQL is \
+                        certainly down, run {failover}"
+            ),
+            Self::PrimaryMayBeRunning {
+                members,
+                is_new_dcs: true,
+            } => err!(
+                "{store} has lost the cluster's keys, or the DCS, scope or namespace has changed; \
+                 no member is promoted without the WAL position of {}, to prevent split-brain",
+                list(members),
+                hint = "start every member with the same DCS, scope and namespace; if the missing \
+                        members are certainly down, run {failover}"
+            ),
             Self::VerifyingWal => err!(
                 "comparing the local WAL with the positions of the other members before starting \
                  as the primary",

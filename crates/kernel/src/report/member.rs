@@ -99,6 +99,9 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         failsafe_ack: None,
         failsafe_releases: Default::default(),
         detects_rollback: true,
+        unfenced_members: (view.cluster.get())
+            .map(|cluster| view.own_unfenced_members(cluster))
+            .unwrap_or_default(),
         stall: (view.leader_change.loss.as_ref())
             .and_then(|loss| loss.stall)
             .filter(|it| view.settings.early_failover_timeout.as_secs() < it.tolerated_by_s()),

@@ -7,7 +7,9 @@ use crate::{Reason, View, steps};
 
 use alloc::vec::Vec;
 use core::time::Duration;
-use pgherd_types::{Disk, Error, Instant, MemberName, RunningServer, SlowNetwork, err};
+use pgherd_types::{
+    Disk, Error, FailoverKey, Instant, MemberName, RunningServer, SlowNetwork, err,
+};
 
 /// Every member reads every member key. The log and `/patroni` have the full text.
 const TROUBLE_CHARS_MAX: usize = 1000;
@@ -69,12 +71,15 @@ pub fn failing_operation(view: &View, now: Instant) -> Option<Error> {
 /// The message of a member's reason, in which a hint has the complete command.
 pub fn message_about(view: &View, member: &MemberName, reason: &Reason) -> Error {
     let store = &view.me.store;
-    match view.cluster.get() {
-        Some(cluster) => {
-            reason.message_with(store, &cluster.failover_command(&view.settings, member))
+    let command = match view.cluster.get() {
+        // The member keys may not show the cause yet.
+        _ if matches!(reason, Reason::PrimaryMayBeRunning { .. }) => {
+            FailoverKey::command(member, true)
         }
-        None => reason.message(store),
-    }
+        Some(cluster) => cluster.failover_command(&view.settings, member),
+        None => return reason.message(store),
+    };
+    reason.message_with(store, &command)
 }
 
 /// The reasons that `pgherd list` shows to the operator.
@@ -92,6 +97,7 @@ fn trouble(view: &View, reason: &Reason) -> Option<Error> {
         | Reason::WalRemoved { .. }
         | Reason::WalLost { .. }
         | Reason::DcsRolledBack { .. }
+        | Reason::PrimaryMayBeRunning { .. }
         | Reason::RestoreWouldLoseCommits
         | Reason::ReplicationLimitReached { .. }
         | Reason::InitializeIsGarbage => Some(message_about(view, &view.me.name, reason)),

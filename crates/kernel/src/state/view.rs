@@ -39,9 +39,9 @@ use core::net::IpAddr;
 use core::time::Duration;
 use pgherd_types::{
     BackupReport, Cluster, Condition, ControlData, Error, FailoverKey, Initialize, Instant,
-    LeaderKey, LeaseGrant, LeaseId, Member, MemberName, Operation, OperationEnd, OperationId,
-    PostgresState, RevisionGuard, RunningServer, Server, Settings, StoreDescription, SyncName,
-    SystemId, Tags, UpgradeRecord, Upstream,
+    KnownCluster, LeaderKey, LeaseGrant, LeaseId, Member, MemberName, Operation, OperationEnd,
+    OperationId, PostgresState, RevisionGuard, RunningServer, Server, Settings, StoreDescription,
+    SyncName, SystemId, Tags, UpgradeRecord, Upstream,
 };
 
 /// How much later than its peers a member may reach a DCS that has recovered.
@@ -86,6 +86,8 @@ pub struct Me {
     pub replica_ips: Vec<IpAddr>,
     /// How messages refer to the DCS.
     pub store: StoreDescription,
+    /// The kind of DCS and the location of the cluster's keys in it.
+    pub dcs_location: String,
     /// What the state directory records about a major upgrade.
     pub upgrade: UpgradeRecord,
     /// The state of the repository; `None` without a `backup` section.
@@ -213,6 +215,8 @@ pub struct View {
     pub dcs_rollback: DcsRollback,
     pub leader_change: LeaderChange,
     pub peers: Peers,
+    /// Maintained by `election::unfenced_members`.
+    pub known_cluster: Option<Arc<KnownCluster>>,
     pub cluster_operation: OperationMemory,
 
     // The leader lock.

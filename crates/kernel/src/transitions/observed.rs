@@ -16,7 +16,12 @@ impl View {
         let before = self.cluster.get().cloned();
         let leader = before.as_ref().and_then(|cluster| cluster.leader.as_ref());
         let health = leader.map_or_else(LeaderHealth::default, |key| self.health_of(key, now.mono));
+        let changes_cluster =
+            matches!(fact, Observation::Cluster { .. } | Observation::Settings(_));
         self.take(fact, now.mono);
+        if changes_cluster || self.known_cluster.is_none() {
+            self.remember_cluster(now.mono);
+        }
         self.note_leader_change(before.as_deref(), health, now);
         self.check_former_primary(now.mono);
         self.note_lost_wal();

@@ -21,7 +21,7 @@ use crate::world::World;
 pub enum Exemption {
     /// S1, S2: an operator has restored etcd. S2 only: an operator has just deleted the leader key.
     LeaderKeyRemoved,
-    /// S1, S3, A3, A4: a primary runs without the leader lock in maintenance mode, or shortly afterwards.
+    /// S1, S3, A3, A4: an operator has started a primary with `pg_ctl` in maintenance mode.
     MaintenanceMode,
     /// S1: a standby leader whose term its successor has not seen keeps the virtual IP address.
     UnseenStandbyLeader,
@@ -76,6 +76,8 @@ pub enum Exemption {
     /// state. Typically an agent starts, or regains the DCS, while the former primary is still down.
     /// It cannot tell an expiry from a revocation, and guessing an expiry would risk split-brain.
     MissedExpiry,
+    /// L4: a member that no lease fences, because of maintenance mode or another DCS, has no key.
+    UnfencedMember,
     /// L4: WAL has arrived within `primary_race_backoff`.
     RaceBackoff,
     /// L4: a member key shows a primary whose responses are unusable.
@@ -155,6 +157,7 @@ impl Exemption {
             Self::PromotionBackoff => [7, 1, 2, 0, 1],
             Self::AwaitedFence => [50, 6, 2, 0, 9],
             Self::MissedExpiry => [5, 7, 15, 0, 6],
+            Self::UnfencedMember => [0, 0, 0, 0, 0],
             Self::RaceBackoff => [0, 0, 0, 0, 0],
             Self::UnverifiableHolder => [0, 0, 0, 0, 0],
             Self::PositionsAfterRollback => [4, 0, 0, 0, 0],

@@ -20,6 +20,7 @@ impl World {
     /// Runs after every event.
     pub fn check_leader_exists(&mut self) {
         self.note_interruptions();
+        self.note_unfenced_members();
         self.count_election_exemptions();
         let is_ready = |n| self.is_candidate(n) && self.election_exemption(n).is_none();
         if self.checks.candidate_since.is_none() || !self.has_eligible_member(is_ready) {
@@ -126,6 +127,7 @@ impl World {
             (self.sees_stale_candidate(n), Exemption::UninformedAgent),
             (is_unlisted, Exemption::NotInFailsafeKey),
             (self.is_bound_by_failsafe(n), Exemption::FailsafeAck),
+            (self.awaits_unfenced_member(n), Exemption::UnfencedMember),
             (self.backs_off(n), Exemption::PromotionBackoff),
             (self.wal_still_arrives(n), Exemption::RaceBackoff),
             (

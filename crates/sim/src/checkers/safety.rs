@@ -72,11 +72,10 @@ impl World {
 
     /// Why node `n` may be a primary beside another one.
     pub(super) fn split_brain_exemption(&self, n: usize) -> Option<Exemption> {
-        // In maintenance mode a primary keeps running without the leader lock, and the operator
-        // is responsible for the consequences. On Consul and Kubernetes, an expired lock still
-        // names its holder.
+        // In maintenance mode an operator can start a primary without the leader lock. On Consul
+        // and Kubernetes, an expired lock still names its holder.
         let holds_lock = self.etcd.leader() == Some(n) && !self.lock_is_free();
-        if self.evidence(n).durable.paused && !holds_lock {
+        if self.evidence(n).durable.paused && !holds_lock && self.was_started_manually(n) {
             return Some(Exemption::MaintenanceMode);
         }
         if self.is_unseen_standby_leader(n) {
@@ -84,6 +83,10 @@ impl World {
         }
         let (until, cause) = self.nodes[n].exempt_until?;
         (self.now < until).then_some(cause)
+    }
+
+    fn was_started_manually(&self, n: usize) -> bool {
+        self.nodes[n].manual_pid == Some(self.nodes[n].pg.pid)
     }
 
     /// The lease of the standby leader `n` was revoked, and its successor has not seen that term.
@@ -103,7 +106,7 @@ impl World {
             let lasts = Duration::from_millis(grant.ttl_ms - fence_margin_ms(grant.ttl_ms));
             self.etcd.leader_on(grant.lease) && self.local(n) < grant.sent_at + lasts
         });
-        if !holds_lock {
+        if !holds_lock && self.was_started_manually(n) {
             let until = self.now + REACQUIRE_MS + fence_margin_ms(self.ttl_longest());
             self.nodes[n].exempt(until, Exemption::MaintenanceMode);
         }
