@@ -116,7 +116,8 @@ impl World {
                 fencing_vote: node.recorded_fencing_vote.clone(),
                 failsafe_acks: node.recorded_failsafe_acks.clone(),
                 dcs_progress: node.recorded_dcs_progress.clone(),
-                known_cluster: node.recorded_cluster.clone(),
+                known_cluster: (node.recorded_cluster.clone())
+                    .filter(|_| self.setup.injected != Some(InjectedBug::ClusterNotRemembered)),
             },
             watchdog_failed: node.watchdog_unusable_until > self.now,
             random,

@@ -10,8 +10,7 @@ use crate::world::{Ev, World};
 use pgherd_types::SyncMode;
 use std::collections::BTreeSet;
 
-/// The new DCS while some members still use the former one. Its leases do not expire meanwhile, and
-/// it sends no watch events.
+/// The new DCS while some members still use the former one. Its leases do not expire meanwhile.
 #[derive(Debug)]
 pub struct NextDcs {
     etcd: Etcd,
@@ -64,10 +63,10 @@ impl World {
             .next_dcs
             .as_mut()
             .filter(|it| it.members.contains(&n))?;
-        Some(
-            next.etcd
-                .serve(n, &self.nodes[n].me.name, request, self.now),
-        )
+        let reply = (next.etcd).serve(n, &self.nodes[n].me.name, request, self.now);
+        // The watchers of both stores are notified together.
+        self.etcd.changed |= std::mem::take(&mut next.etcd.changed);
+        Some(reply)
     }
 
     /// Changes the configuration of node `n`, whose service has been stopped.

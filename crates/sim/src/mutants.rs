@@ -105,6 +105,8 @@ pub enum InjectedBug {
     QueriesOutrankReplay,
     /// L11: an operator cannot state that the primary is down.
     DownStatementIgnored,
+    /// S1, S2: a restarted agent remembers neither its DCS nor the other members.
+    ClusterNotRemembered,
     /// A1: one quorum standby is said to have every commit.
     AnyVoterCountsAsComplete,
     /// A2: the status omits commits that wait for a standby.
@@ -186,6 +188,7 @@ impl InjectedBug {
             Self::HotStandbyRequired
             | Self::QueriesOutrankReplay
             | Self::DownStatementIgnored
+            | Self::ClusterNotRemembered
             | Self::LagLimitOnStepDown => &crate::outages::FAILURES,
             Self::BlindToWal => &[Fault::NodeDeath, Fault::Shutdown, Fault::Switchover],
             Self::TrustsFormerLeader | Self::CopiesCountAsSafe | Self::SlotsOneByOne => &[
@@ -247,6 +250,7 @@ impl InjectedBug {
             Self::DivergedStandbyAdmitted => Setup::with_standby_ahead(seed),
             Self::StandbyProgressIgnored => Setup::with_slow_links(seed),
             Self::RollbackIgnored => Setup::rolling_back(seed),
+            Self::ClusterNotRemembered => Setup::changing_dcs(seed),
             Self::SiteIgnored => Setup::with_sites(seed),
             Self::RestoredTimelineIgnored => Setup::with_restore(seed),
             Self::FailsafeReleaseAssumed => {
