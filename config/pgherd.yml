@@ -77,7 +77,7 @@ bootstrap:
     # If this is unset, a synchronous mode fails over when that is faster than crash recovery.
     # primary_start_timeout: 300 # seconds allowed for a primary to start; 0: fail over on a crash
     # failsafe_mode: false       # true: keep the primary without a DCS if all members acknowledge it
-    # check_timeline: false      # true: promote only a standby on the latest timeline
+    # check_timeline: false      # true: require the latest timeline in a synchronous mode too
     # primary_race_backoff: 0    # seconds to delay a failover while WAL is still arriving
     # member_slots_ttl: 30min    # how long the replication slot of an absent member is kept
     # prewarm_standbys: false    # true: keep the primary's working set in the standbys' memory

@@ -37,6 +37,7 @@ use crate::mailbox;
 use crate::metrics::Metrics;
 use crate::peer_client::SharedPeers;
 use crate::progress_record::ProgressRecord;
+use crate::protected_record::ProtectedRecord;
 use crate::request_records::{RecordedRequests, RequestRecords};
 use crate::vote_record::{VoteKeeper, VoteRecord};
 use actix::prelude::*;
@@ -78,6 +79,7 @@ pub struct Coordinator {
     failsafe_acks: FailsafeRecord,
     fencing_votes: VoteKeeper,
     dcs_progress: watch::Sender<Option<DcsProgress>>,
+    protected: watch::Sender<Option<pgherd_kernel::Protected>>,
     vote_requests: early::VoteRequests,
     dcs_probe: early::DcsProbe,
     waiting: requests::Waiting,
@@ -119,6 +121,8 @@ pub struct CoordinatorParts {
     pub fencing_votes: VoteRecord,
     /// Persists how far the cluster's keys have advanced.
     pub dcs_progress: ProgressRecord,
+    /// Persists how far synchronous standbys have confirmed the WAL.
+    pub protected: ProtectedRecord,
     /// Persists operators' requests across agent restarts.
     pub requests: RequestRecords,
     pub recorded_requests: RecordedRequests,
@@ -136,6 +140,7 @@ impl Coordinator {
         Self {
             fencing_votes: VoteKeeper::start(parts.fencing_votes, records.fencing_vote.clone()),
             dcs_progress: parts.dcs_progress.keep(records.dcs_progress.clone()),
+            protected: parts.protected.keep(records.protected),
             records,
             kernel: parts.kernel,
             scope: parts.scope,
@@ -214,6 +219,9 @@ impl Coordinator {
         self.fencing_votes.keep(persist.fencing_vote.clone());
         if persist.dcs_progress != self.records.dcs_progress {
             self.dcs_progress.send_replace(persist.dcs_progress.clone());
+        }
+        if persist.protected != self.records.protected {
+            self.protected.send_replace(persist.protected);
         }
         self.fence.paused(persist.paused);
         self.fence

@@ -43,7 +43,8 @@
 //! # State files for the next agent
 //!
 //! `failsafe_record` (failsafe acknowledgements), `vote_record` (the fencing vote),
-//! `progress_record` (how far the DCS has advanced), `request_records` (operators' requests) and
+//! `progress_record` (how far the DCS has advanced), `protected_record` (the confirmed WAL),
+//! `request_records` (operators' requests) and
 //! `last_lease` (the lease after a graceful shutdown).
 //!
 //! `mailbox` has the functions with which all actors send messages.
@@ -75,6 +76,7 @@ pub mod pooler_keeper;
 pub mod postgres_monitor;
 pub mod postgres_operator;
 pub mod progress_record;
+pub mod protected_record;
 pub mod request_records;
 pub mod rotator;
 mod shared;

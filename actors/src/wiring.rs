@@ -41,6 +41,7 @@ use crate::pooler_keeper::{KeeperParts, PoolerKeeper};
 use crate::postgres_monitor::PostgresMonitor;
 use crate::postgres_operator::PostgresOperator;
 use crate::progress_record::ProgressRecord;
+use crate::protected_record::ProtectedRecord;
 use crate::request_records::RequestRecords;
 use crate::rotator::Rotator;
 use crate::slot_manager::SlotManager;
@@ -227,6 +228,7 @@ pub fn start(parts: NodeParts) -> RunningNode {
         let (failsafe_acks, fencing_votes) =
             (FailsafeRecord::new(state_dir), VoteRecord::new(state_dir));
         let dcs_progress = ProgressRecord::new(state_dir);
+        let protected = ProtectedRecord::new(state_dir);
         let requests = RequestRecords::new(state_dir, &parts.postgres.options().data_dir);
         let records = Records {
             leader_grant: parts.inherited.leader_grant,
@@ -238,6 +240,7 @@ pub fn start(parts: NodeParts) -> RunningNode {
             },
             failsafe_acks: failsafe_acks.read(),
             dcs_progress: dcs_progress.read(),
+            protected: protected.read(),
         };
         let startup = Startup {
             me: Me {
@@ -258,6 +261,7 @@ pub fn start(parts: NodeParts) -> RunningNode {
             failsafe_acks,
             fencing_votes,
             dcs_progress,
+            protected,
             recorded_requests: requests.read(),
             requests,
             scope: parts.scope,

@@ -1,10 +1,16 @@
 //! `list` and `topology`: print the members of one or more clusters, as recorded in the DCS.
 
 use super::console::{Outcome, Stop, Verdict};
-use super::members::{members_json, members_table, members_tsv, members_yaml, topology_table};
+use super::members::{
+    Note, failover_hint_line, members_json, members_table, members_tsv, members_yaml,
+    topology_table, waiting_line,
+};
 use super::schedule;
 use super::session::Session;
+use awc::http::Method;
 use clap::{Args, ValueEnum};
+use futures_util::future::join_all;
+use pgherd_api_client::Request;
 use pgherd_types::Cluster;
 use std::time::Duration;
 
@@ -62,6 +68,8 @@ pub enum Format {
     Yaml,
 }
 
+/// As long as an election waits for a member.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Clears the screen and moves the cursor to its upper left corner.
 const CLEAR: &str = "\x1b[2J\x1b[H";
 
@@ -84,11 +92,12 @@ pub async fn list(session: &Session<'_>, arguments: &ListArguments) -> Outcome {
         &scopes,
         &arguments.repeat,
         arguments.timestamp,
-        |session, scope, cluster| {
+        |session, scope, cluster, footer| {
             members_text(
                 session,
                 scope,
                 (cluster, arguments.site.as_deref()),
+                footer,
                 arguments.format,
                 arguments.extended,
             )
@@ -104,7 +113,9 @@ pub async fn topology(session: &Session<'_>, arguments: &TopologyArguments) -> O
         &scopes,
         &arguments.repeat,
         false,
-        |session, scope, cluster| session.with_footer(&topology_table(scope, cluster), cluster),
+        |session, scope, cluster, footer| {
+            session.with_footer(&topology_table(scope, cluster), footer)
+        },
     )
     .await
 }
@@ -114,16 +125,30 @@ pub fn members_text(
     session: &Session,
     scope: &str,
     (cluster, site): (&Cluster, Option<&str>),
+    footer: &[Note],
     format: Format,
     extended: bool,
 ) -> String {
     let shown = (cluster, site);
     match format {
-        Format::Json => members_json(scope, shown, extended, &session.footer_lines(cluster)),
+        Format::Json => members_json(scope, shown, extended, footer),
         Format::Tsv => members_tsv(scope, shown, extended),
-        Format::Yaml => members_yaml(scope, shown, extended, &session.footer_lines(cluster)),
-        Format::Pretty => session.with_footer(&members_table(scope, shown, extended), cluster),
+        Format::Yaml => members_yaml(scope, shown, extended, footer),
+        Format::Pretty => session.with_footer(&members_table(scope, shown, extended), footer),
     }
+}
+
+/// The members are probed only while the cluster waits for a synchronous member.
+async fn failover_hint(session: &Session<'_>, cluster: &Cluster) -> Option<Note> {
+    waiting_line(cluster).filter(|_| session.is_pgherd())?;
+    let probe = async |member| {
+        let request = Request::new(Method::GET, "/patroni", PROBE_TIMEOUT);
+        let response = session.rest.call(member, request).await;
+        response.is_ok().then_some(member)
+    };
+    let responded = join_all(cluster.members.values().map(probe)).await;
+    let responded = Vec::from_iter(responded.into_iter().flatten());
+    Some(Note(None, failover_hint_line(cluster, &responded)?))
 }
 
 async fn print_repeatedly(
@@ -131,7 +156,7 @@ async fn print_repeatedly(
     scopes: &[String],
     repeat: &Repeat,
     timestamp: bool,
-    text: impl Fn(&Session, &str, &Cluster) -> String,
+    text: impl Fn(&Session, &str, &Cluster, &[Note]) -> String,
 ) -> Outcome {
     let pause = repeat.pause()?;
     if scopes.is_empty() {
@@ -157,7 +182,11 @@ async fn print_repeatedly(
                 .console
                 .name_in_hints(session.name_for_hints.clone(), true);
             let cluster = session.read_cluster(scope).await?;
-            session.console.print(text(session, scope, &cluster))?;
+            let mut footer = session.footer_lines(&cluster);
+            footer.extend(failover_hint(session, &cluster).await);
+            session
+                .console
+                .print(text(session, scope, &cluster, &footer))?;
             if let Some(error) = session.unknown_cluster(scope, &cluster).await {
                 session.console.error(&error);
                 verdict = Verdict::Refused;

@@ -7,7 +7,7 @@ use super::table::{Align, Column, Table, plain};
 use pgherd_assessment::conditions;
 use pgherd_assessment::members::{Behind, MemberView, Position, members};
 use pgherd_assessment::operation_progress::{describe, upgrade_errors};
-use pgherd_assessment::synchronous::{awaited, could_lead};
+use pgherd_assessment::synchronous::awaited;
 use pgherd_node_config::yaml_text;
 use pgherd_types::{Cluster, Initialize, Member, MemberDoc, MemberName, Schedule, WallTime, err};
 use serde_json::{Map, Value, json};
@@ -475,10 +475,9 @@ pub fn waiting_line(cluster: &Cluster) -> Option<String> {
     Some(format!(" Waiting for{members}"))
 }
 
-/// Suggests a manual failover to the most advanced available member.
-pub fn failover_hint_line(cluster: &Cluster) -> Option<String> {
-    let candidates = cluster.members.values().filter(|member| could_lead(member));
-    let best = candidates.max_by_key(|member| (member.doc.timeline, member.doc.xlog_location))?;
+/// Suggests a manual failover to the best of the members that have responded.
+pub fn failover_hint_line(cluster: &Cluster, responded: &[&Member]) -> Option<String> {
+    let best = cluster.failover_candidate(|it| responded.contains(&it))?;
     let name = &best.name;
     let command = cluster.failover_command(&settings_of(cluster), name);
     Some(format!(

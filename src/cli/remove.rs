@@ -27,6 +27,7 @@ pub async fn remove(session: &Session<'_>, arguments: &RemoveArguments) -> Outco
         session,
         scope,
         (&cluster, None),
+        &session.footer_lines(&cluster),
         arguments.format,
         false,
     ))?;

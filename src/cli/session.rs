@@ -528,13 +528,13 @@ impl<'a> Session<'a> {
     /// Prints the member table and its footer.
     pub fn print_members(&self, scope: &str, cluster: &Cluster) -> Result<(), Stop> {
         let table = members::members_table(scope, (cluster, None), false);
-        self.console.print(self.with_footer(&table, cluster))
+        self.console
+            .print(self.with_footer(&table, &self.footer_lines(cluster)))
     }
 
     /// Formats a member table and its footer, in colour on a terminal.
-    pub fn with_footer(&self, table: &Table<'_>, cluster: &Cluster) -> String {
+    pub fn with_footer(&self, table: &Table<'_>, footer: &[members::Note]) -> String {
         let palette = self.console.palette;
-        let footer = self.footer_lines(cluster);
         let footer = footer
             .iter()
             .map(|note| palette.paint(Colour::Yellow, &note.line()));
@@ -550,10 +550,7 @@ impl<'a> Session<'a> {
         if self.is_pgherd() {
             notes.extend(members::lag_lines(cluster, pgherd_clock::wall()));
             notes.extend(members::deposed_lines(cluster));
-            let waiting = members::waiting_line(cluster);
-            let hint = members::failover_hint_line(cluster).filter(|_| waiting.is_some());
-            let lines = waiting.into_iter().chain(hint);
-            notes.extend(lines.map(|it| members::Note(None, it)));
+            notes.extend(members::waiting_line(cluster).map(|it| members::Note(None, it)));
             notes.extend(self.remote.iter().flat_map(Remote::notes));
         }
         notes

@@ -168,6 +168,8 @@ pub(super) fn severity(reason: &Reason) -> log::Level {
         | Reason::StoppedToFailOver
         | Reason::StartHeldUp { .. }
         | Reason::Unresponsive { .. }
+        | Reason::BehindShutdown { .. }
+        | Reason::ForeignTimeline { .. }
         | Reason::TimelineBehind { .. } => log::Level::Warn,
         _ => log::Level::Info,
     }

@@ -11,6 +11,7 @@ use pgherd_actors::failsafe_record::FailsafeRecord;
 use pgherd_actors::fence_keeper::{self, FenceHandle, Watch};
 use pgherd_actors::peer_client::SharedPeers;
 use pgherd_actors::progress_record::ProgressRecord;
+use pgherd_actors::protected_record::ProtectedRecord;
 use pgherd_actors::request_records::{RecordedRequests, RequestRecords};
 use pgherd_actors::vote_record::VoteRecord;
 use pgherd_clock::boottime;
@@ -138,6 +139,7 @@ fn start(
         config,
         failsafe_acks: FailsafeRecord::new(state_dir),
         dcs_progress: ProgressRecord::new(state_dir),
+        protected: ProtectedRecord::new(state_dir),
         fencing_votes: VoteRecord::new(state_dir),
         requests: RequestRecords::new(state_dir, state_dir),
         recorded_requests: RecordedRequests::default(),

@@ -78,7 +78,7 @@ pub fn awaited(cluster: &Cluster, mode: SyncMode) -> Option<Awaited> {
 }
 
 /// True if the member is running and eligible for promotion.
-pub fn could_lead(member: &Member) -> bool {
+fn could_lead(member: &Member) -> bool {
     member.doc.is_operational() && member.doc.is_eligible()
 }
 

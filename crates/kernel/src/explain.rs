@@ -231,6 +231,12 @@ fn leaderless(
         seen.members.remove(lost);
     }
     seen.members.retain(|_, member| !losses.includes(member));
+    // A member key may be older than these positions, so only a member's own report shows a loss.
+    let has_lost_wal = |name: &MemberName| {
+        let member = cluster.members.get(name);
+        member.is_some_and(|it| cluster.has_lost_wal(it))
+    };
+    seen.status.flushed.retain(|name, _| has_lost_wal(name));
     let others = cluster.other_members(name);
     let report = |member: &Member| {
         let response = if lost.as_ref() == Some(&member.name) || losses.includes(member) {

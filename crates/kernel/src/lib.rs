@@ -85,6 +85,7 @@ pub use state::dcs_rollback::{ClusterRole, DcsProgress};
 pub use state::failsafe::{FailsafeAck, FailsafeAcks};
 pub use state::fence_evidence::FenceEvidence;
 pub use state::lease::{LeaderLock, LeaseView};
+pub use state::lineage::Protected;
 pub use state::peers::PeerRound;
 pub use state::view::{Me, Unmanaged};
 pub use sync::may_become_voter;

@@ -3,7 +3,7 @@
 //! | [`Lineage`] | Election | Start | Repair |
 //! | --- | --- | --- | --- |
 //! | current | eligible | yes | none |
-//! | lacks WAL | not trusted with commits | as a standby | streaming |
+//! | lacks WAL | manual only | as a standby | streaming |
 //! | diverged | ranks behind | not beside a leader | by the rewind policy |
 //! | superseded by a recovery | manual only | as if diverged | as if diverged |
 //! | superseded by a restore | never | no | reinitialization |
@@ -11,14 +11,19 @@
 //!
 //! [`classify`] is the entry point. [`divergence`] compares the local WAL with the history of
 //! a leader. [`timelines`] keeps the IDs unique on which all of this relies, and [`origin`] finds the
-//! timelines whose IDs may not be.
+//! timelines whose IDs may not be. [`lost_wal`] compares a member with the positions that it had
+//! [`flushed`], and [`protected`] keeps a former primary whose commits the leader lacks.
 //!
 //! `replica::diverged` applies the rewind policy, and `replica::compare_wal` covers the cases that
 //! the history cannot decide. `crates/postgres/src/data_dir.rs` implements reinitialization.
 
 pub mod divergence;
+pub mod flushed;
 pub mod lost_wal;
 pub mod origin;
+#[cfg(test)]
+mod position_tests;
+pub mod protected;
 pub mod timelines;
 
 use crate::View;
@@ -59,9 +64,15 @@ pub enum Evidence<'a> {
 
 pub fn classify(cluster: &Cluster, evidence: Evidence) -> Lineage {
     match evidence {
-        Evidence::Reported(name, timeline, end) => superseded(cluster, timeline, end)
-            .or(lost_wal::of_member(cluster, name, timeline, end).map(Lineage::LacksWal))
-            .unwrap_or(Lineage::Current),
+        Evidence::Reported(name, timeline, end) => {
+            // While a leader publishes positions, a report may be older than the key.
+            let as_standby = lost_wal::of_standby(cluster, name, timeline, end)
+                .filter(|_| cluster.leader.is_none());
+            let lost = lost_wal::of_member(cluster, name, timeline, end).or(as_standby);
+            superseded(cluster, timeline, end)
+                .or(lost.map(Lineage::LacksWal))
+                .unwrap_or(Lineage::Current)
+        }
         Evidence::Local(view) => of_local(view, cluster),
         Evidence::Running(view, running, leader) => of_running(view, cluster, leader, running),
         Evidence::Stopped(view, control, leader) => of_stopped(view, cluster, leader, control),

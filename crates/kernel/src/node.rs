@@ -52,6 +52,9 @@ impl Node {
         let mut view = View::new(me, settings, records.leader_grant, now);
         view.sync.inherits_writes = records.leader_grant.is_some();
         view.unmanaged = records.unmanaged;
+        if let Some(protected) = records.protected {
+            view.lineage.protected_up_to(protected);
+        }
         view.dcs_rollback = DcsRollback::new(records.dcs_progress);
         view.poolers.settings = poolers;
         view.watchdog_failed = watchdog_failed;

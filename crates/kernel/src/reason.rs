@@ -254,8 +254,8 @@ pub enum Reason {
     /// This node is still receiving WAL, so it delays the leader election for up to
     /// `primary_race_backoff`.
     WalStillArrives { me: MemberName },
-    /// This node is excluded from the leader election because a recovery of the store has abandoned
-    /// its WAL or, with `check_timeline`, because its timeline is outdated or unknown.
+    /// This node is excluded from the leader election because a later timeline has superseded its
+    /// own, or because its timeline is unknown with `check_timeline`.
     TimelineBehind {
         ours: Option<Timeline>,
         latest: Timeline,
@@ -474,6 +474,15 @@ pub enum Reason {
     /// This node cannot be the primary because it has lost flushed WAL, for example through a
     /// restore from a snapshot.
     WalLost { end: Lsn, flushed: Lsn },
+    /// This node is excluded from the leader election because it lacks WAL that the primary wrote
+    /// before its clean shutdown.
+    BehindShutdown { end: Lsn, shutdown: Lsn },
+    /// This node is excluded from the leader election because it was promoted outside pgherd, and
+    /// may lack the commits of the last primary.
+    ForeignTimeline {
+        timeline: Timeline,
+        primary: MemberName,
+    },
     /// The DCS has gone back in time, so this node is promoted only after every other member has
     /// reported its WAL position.
     DcsRolledBack { missing: Vec<MemberName> },

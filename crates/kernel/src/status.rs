@@ -6,7 +6,7 @@
 //! synchronous standbys do not block the first election.
 
 use crate::View;
-use crate::lineage::timelines;
+use crate::lineage::{flushed, protected, timelines};
 use alloc::vec::Vec;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{Cluster, ControlData, RunningServer, StatusKey, Timeline};
@@ -22,6 +22,13 @@ pub(crate) fn of_running(view: &View, cluster: &Cluster, running: &RunningServer
         site: view.me.site.clone(),
         system: view.system_id(),
         published_by: timeline.map(|timeline| (view.me.name.clone(), timeline)),
+        flushed: flushed::of_running(view, cluster, running),
+        accepted_losses: extended(
+            view,
+            cluster,
+            &cluster.status.accepted_losses,
+            &protected::accepted_losses(view, running),
+        ),
         padding: view.server.wal_padding(),
         early_failovers: extended(
             view,
@@ -70,8 +77,10 @@ pub(crate) fn of_stopped(view: &View, published: &StatusKey, control: &ControlDa
     let is_outdated = published_by.is_some()
         && published_by == published.published_by
         && control.checkpoint_lsn < published.optime;
+    let flushed = flushed::known(view, published);
     if is_outdated {
         return StatusKey {
+            flushed,
             ended_on: None,
             ..published.clone()
         };
@@ -80,6 +89,7 @@ pub(crate) fn of_stopped(view: &View, published: &StatusKey, control: &ControlDa
         optime: control.checkpoint_lsn,
         ended_on: None,
         published_by,
+        flushed,
         // A leader that was not promoted has written no WAL.
         padding: match control.standby_signal {
             true => published.padding,

@@ -3,7 +3,7 @@
 
 use crate::election::race;
 use crate::leader::failsafe;
-use crate::lineage::{lost_wal, timelines};
+use crate::lineage::{flushed, lost_wal, timelines};
 use crate::operator::validation;
 use crate::replica::replay_priority;
 use crate::report::history;
@@ -535,7 +535,9 @@ impl<'v> UpkeepPlanner<'v> {
         if status == cluster.status && cluster.status_is_leaders {
             return;
         }
-        if self.now < due && status.consumer_slots == cluster.status.consumer_slots {
+        let is_urgent = status.consumer_slots != cluster.status.consumer_slots
+            || flushed::is_urgent(self.view, cluster, &status);
+        if self.now < due && !is_urgent {
             return self.wake(due);
         }
         if let Some(optime) = slots::legacy_optime(cluster, status.optime) {

@@ -112,6 +112,7 @@ impl World {
             records: Records {
                 leader_grant: node.recorded,
                 paused: node.recorded_pause,
+                protected: node.recorded_protected,
                 unmanaged: node.recorded_unmanaged.then_some(Unmanaged::Ever),
                 fencing_vote: node.recorded_fencing_vote.clone(),
                 failsafe_acks: node.recorded_failsafe_acks.clone(),
@@ -204,6 +205,7 @@ impl World {
         let node = &mut self.nodes[n];
         node.recorded = records.leader_grant;
         node.recorded_pause = records.paused;
+        node.recorded_protected = records.protected;
         node.recorded_unmanaged = records.unmanaged.is_some();
         node.recorded_fencing_vote = records.fencing_vote;
         node.recorded_failsafe_acks = records.failsafe_acks;

@@ -1,54 +1,105 @@
-//! The leader's data and state directories are restored from an earlier snapshot, and the node is
-//! started again.
+//! The data and state directories of the leader or of a standby are restored from an earlier
+//! snapshot, and the node is started again.
 
-use crate::faults::Fault;
+use crate::faults::{Fault, FaultTarget, PlannedFault};
 use crate::postgres::{Data, Proc};
+use crate::rng::Rng;
+use crate::scenario::Setup;
 use crate::world::{Ev, World};
-use pgherd_kernel::RecordedVote;
+use pgherd_kernel::{Protected, RecordedVote};
 use pgherd_types::LeaseGrant;
 
 /// How long the restore takes if the node is to start within its lease.
 const QUICK_RESTORE_MS: u64 = 1_000;
+/// How long a restored standby takes to boot.
+const STANDBY_BOOT_MS: u64 = 5_000;
 
 #[derive(Debug)]
 pub struct DiskSnapshot {
     data: Data,
     lease: Option<LeaseGrant>,
     fencing_vote: RecordedVote,
+    protected: Option<Protected>,
     /// Identifies the boot: a lease record is void after a reboot.
     clock_offset: u64,
 }
 
+impl Setup {
+    pub(crate) fn maybe_with_restored_standby(self) -> Self {
+        match Rng::new(self.seed ^ 0x0D15_C57B).permille(80) {
+            true => self.with_restored_standby(),
+            false => self,
+        }
+    }
+
+    /// Restores a standby. In most runs, the leader fails before that standby has booted.
+    pub fn with_restored_standby(mut self) -> Self {
+        let rng = &mut Rng::new(self.seed ^ 0x57B0_D15C);
+        let restored_at = rng.range(12_000, self.heal_at - STANDBY_BOOT_MS);
+        let age = rng.range(200, 12_000);
+        self.faults.push(PlannedFault {
+            at: restored_at - age,
+            fault: Fault::StandbyDiskRestored,
+            target: FaultTarget::Node(rng.below(self.nodes as u64) as usize),
+            lasts: Some(age),
+        });
+        if rng.permille(700) {
+            self.faults.push(PlannedFault {
+                at: restored_at + rng.below(STANDBY_BOOT_MS - 1_000),
+                fault: Fault::NodeDeath,
+                target: FaultTarget::Leader,
+                lasts: None,
+            });
+        }
+        self.faults.sort_by_key(|planned| planned.at);
+        self
+    }
+}
+
 impl World {
-    /// Takes a snapshot of the leader, which is restored at `restore_at`. Returns false if node `n`
-    /// is not the primary.
+    /// Whether node `n` runs in the role that this fault restores. A standby that forgets its
+    /// fencing vote is outside the guarantee.
+    fn is_restorable(&self, index: usize, n: usize) -> bool {
+        let (node, is_leader) = (&self.nodes[n], self.etcd.leader() == Some(n));
+        match self.setup.faults[index].fault {
+            Fault::StandbyDiskRestored => {
+                !is_leader
+                    && node.pg.receiver.is_some()
+                    && node.recorded_fencing_vote == RecordedVote::Nothing
+            }
+            _ => is_leader && node.pg.writable,
+        }
+    }
+
+    /// Takes a snapshot, which is restored at `restore_at`. Returns false if node `n` has the wrong
+    /// role.
     pub fn snapshot_disk(&mut self, index: usize, n: usize, restore_at: u64) -> bool {
+        let is_restorable = self.is_restorable(index, n);
         let node = &mut self.nodes[n];
-        let is_primary = self.etcd.leader() == Some(n) && node.pg.writable;
-        let Some(data) = node.pg.data.clone().filter(|_| is_primary) else {
+        let Some(data) = node.pg.data.clone().filter(|_| is_restorable) else {
             return false;
         };
         node.snapshot = Some(DiskSnapshot {
             data,
             lease: node.recorded,
             fencing_vote: node.recorded_fencing_vote.clone(),
+            protected: node.recorded_protected,
             clock_offset: node.clock.offset,
         });
         self.push(restore_at, Ev::DiskRestore { index, node: n });
         true
     }
 
-    /// Powers the node off and restores the snapshot, if the node is still the primary.
+    /// Powers the node off and restores the snapshot, if the node still has the same role.
     pub fn restore_disk(&mut self, index: usize, n: usize) {
-        let node = &mut self.nodes[n];
-        let is_primary =
-            self.etcd.leader() == Some(n) && node.pg.writable && node.pg.proc == Proc::Running;
-        let Some(snapshot) = node.snapshot.take().filter(|_| is_primary) else {
+        let is_restorable = self.is_restorable(index, n) && self.nodes[n].pg.proc == Proc::Running;
+        let Some(snapshot) = self.nodes[n].snapshot.take().filter(|_| is_restorable) else {
             return;
         };
         let fault = self.setup.faults[index].fault;
         let downtime = match fault {
             Fault::DiskRestoredAfterLease => self.ttl_longest() + QUICK_RESTORE_MS,
+            Fault::StandbyDiskRestored => STANDBY_BOOT_MS,
             _ => QUICK_RESTORE_MS,
         };
         self.power_off(n, fault);
@@ -57,6 +108,7 @@ impl World {
         let same_boot = snapshot.clock_offset == node.clock.offset;
         node.recorded = snapshot.lease.filter(|_| same_boot);
         node.recorded_fencing_vote = snapshot.fencing_vote;
+        node.recorded_protected = snapshot.protected;
         self.checks.timelines[n] = None;
         self.trace.count("happened:disk restored from a snapshot");
         self.trace.line(self.now, || {

@@ -170,6 +170,8 @@ pub enum Fault {
     DiskRestoredWithinLease,
     /// The same, but the node starts after its lease has expired.
     DiskRestoredAfterLease,
+    /// A snapshot of a standby's disk is taken, and restored when the fault ends.
+    StandbyDiskRestored,
     /// A WAL receiver outside the cluster uses a member's `application_name`.
     ForeignReceiver,
     /// The same, and it takes the member's slot as soon as that is inactive.
@@ -312,6 +314,7 @@ impl Fault {
             .chain(PROMOTIONS)
             .chain(REVOCATIONS)
             .chain(DISK_RESTORES)
+            .chain([Self::StandbyDiskRestored])
             .chain(REPLICATION)
             .chain(SLOW_RECOVERIES)
     }
@@ -569,7 +572,9 @@ impl World {
             Fault::LeaseRevokedWhileFrozen => {
                 return self.revoke_lease_early(n) && self.freeze_agent(n, over);
             }
-            Fault::DiskRestoredWithinLease | Fault::DiskRestoredAfterLease => {
+            Fault::DiskRestoredWithinLease
+            | Fault::DiskRestoredAfterLease
+            | Fault::StandbyDiskRestored => {
                 return self.snapshot_disk(index, n, over);
             }
             Fault::ForeignReceiver | Fault::ForeignReceiverWithSlot => {
@@ -920,6 +925,7 @@ impl World {
             | Fault::FirstAgents
             | Fault::DiskRestoredWithinLease
             | Fault::DiskRestoredAfterLease
+            | Fault::StandbyDiskRestored
             | Fault::MachineShutdown
             | Fault::Shutdown => {
                 self.nodes[n].down -= 1;

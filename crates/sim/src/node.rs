@@ -202,6 +202,8 @@ pub struct Node {
     /// State file: the failsafe acknowledgements given since the last boot.
     pub recorded_failsafe_acks: Option<FailsafeAcks>,
     pub recorded_dcs_progress: Option<DcsProgress>,
+    /// State file: how far synchronous standbys have confirmed the WAL.
+    pub recorded_protected: Option<pgherd_kernel::Protected>,
     /// State file: the fencing vote.
     pub recorded_fencing_vote: RecordedVote,
     /// For an injected bug: the position from the last health check before the fencing vote.
@@ -320,6 +322,7 @@ impl Node {
             recorded_unmanaged: false,
             recorded_failsafe_acks: None,
             recorded_dcs_progress: None,
+            recorded_protected: None,
             recorded_fencing_vote: RecordedVote::Nothing,
             position_before_vote: None,
             recorded_promotion: false,

@@ -17,6 +17,7 @@
 //! 16 %  servers that reject the agent's connections
 //! 12 %  a lease that etcd revokes early
 //!  8 %  a leader whose disk is restored from a snapshot
+//!  8 %  a standby whose disk is restored, often just before the leader fails
 //!  6 %  etcd restored from a backup
 //! ```
 //!
@@ -149,6 +150,7 @@ impl Setup {
             .sometimes(0x0E11_61B1, 200, 3, &faults::PROMOTIONS)
             .sometimes(0x01EA_5E00, 120, 2, &faults::REVOCATIONS)
             .sometimes(0x0D15_C000, 80, 1, &faults::DISK_RESTORES)
+            .maybe_with_restored_standby()
             .sometimes(0x0F02_E160, 200, 3, &faults::REPLICATION)
             .sometimes(0x0510_12EC, 150, 2, &faults::SLOW_RECOVERIES)
             .maybe_with_remote_site()

@@ -57,6 +57,8 @@ pub struct Waiting {
 pub struct SyncRep {
     pub senders: Vec<Sender>,
     pub waiting: Vec<Waiting>,
+    /// The last position that each standby has acknowledged, which its slot keeps.
+    pub confirmed: BTreeMap<usize, u64>,
     /// `synchronous_standby_names` as the postmaster and new sessions have read it.
     pub shown: StandbyNames,
     /// `synchronous_standby_names` as the checkpointer has read it. If it is empty, commits do not
@@ -194,6 +196,10 @@ impl Postgres {
                 .find(|sender| names[sender.standby].slot_name() == slot);
             held.map(|sender| sender.pid)
         };
+        let confirmed = |slot: &str| {
+            let standby = names.iter().position(|it| it.slot_name() == slot)?;
+            self.sync.confirmed.get(&standby).copied().map(Lsn)
+        };
         let slots = self.data.iter().flat_map(|data| &data.slots);
         let seen = slots
             .map(|name| (name, holder(name)))
@@ -203,7 +209,9 @@ impl Postgres {
                 active: active_pid.is_some(),
                 active_pid,
                 managed: name != USER_SLOT,
-                restart_lsn: self.data.as_ref().map(|data| Lsn(data.wal_end)),
+                restart_lsn: confirmed(name)
+                    .filter(|_| active_pid.is_none())
+                    .or(self.data.as_ref().map(|data| Lsn(data.wal_end))),
                 ..SeenSlot::default()
             });
         seen.chain(

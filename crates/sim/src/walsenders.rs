@@ -235,6 +235,9 @@ impl World {
         sender.flushed = sender.flushed.max(Some(end));
         sender.replied_at = now;
         let (standby, peer) = (sender.standby, sender.peer);
+        if peer != (Peer::Foreign { uses_slot: false }) {
+            pg.sync.confirmed.insert(standby, end);
+        }
         let released = pg.sync.released_by(connection, &names);
         if peer == Peer::Member {
             self.slot_flushed(n, standby, end);

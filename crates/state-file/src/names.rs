@@ -45,6 +45,8 @@ pub const GUARD_LOG: &str = "guard.log";
 pub const DISK_CHECK: &str = "disk-check";
 /// Reserves disk space for a start or a promotion while the volume is low on space.
 pub const DISK_RESERVE: &str = "disk-reserve";
+/// How far synchronous standbys have confirmed this primary's WAL, to refuse a rewind that loses it.
+pub const PROTECTED_WAL: &str = "protected-wal";
 
 // DCS
 

@@ -62,6 +62,10 @@ pub struct StatusKey {
     /// The primary that had flushed its WAL up to `optime`, and its timeline. `None` if Patroni, an
     /// older release or a standby leader wrote the key.
     pub published_by: Option<(MemberName, Timeline)>,
+    /// The end of a record that each other member is known to have flushed.
+    pub flushed: BTreeMap<MemberName, (Timeline, Lsn)>,
+    /// The most recent timelines that a manual failover has ended, oldest first.
+    pub accepted_losses: Vec<Timeline>,
     /// The padding directly before the segment of `optime`.
     pub padding: Option<WalPadding>,
     /// The most recent timelines whose primary was replaced by an early failover, oldest first.
@@ -220,6 +224,34 @@ impl Cluster {
         };
         let listed = self.failsafe.as_ref().filter(|_| settings.failsafe_mode);
         listed.is_some_and(|it| !it.contains_key(candidate) && it.keys().any(may_be_primary))
+    }
+
+    /// Whether the member reports that it is ineligible, and is below a position that it had
+    /// flushed. The position alone proves nothing, because its member key may be older.
+    pub fn has_lost_wal(&self, member: &Member) -> bool {
+        let status = &self.status;
+        let publisher = status
+            .published_by
+            .as_ref()
+            .filter(|it| it.0 == member.name);
+        let published = publisher.map(|(_, timeline)| (*timeline, status.optime));
+        let flushed = status.flushed.get(&member.name).copied().max(published);
+        let position = member.doc.timeline.map(|it| (it, member.position()));
+        member.doc.ineligible.is_some() && position.is_some() && position < flushed
+    }
+
+    /// The member that a manual failover should promote: the one with the most WAL, among those
+    /// that respond and that it can promote. A member key outlives an unreachable member.
+    pub fn failover_candidate(&self, responds: impl Fn(&Member) -> bool) -> Option<&Member> {
+        let can_be_promoted = |it: &Member| {
+            it.doc.is_operational()
+                && it.doc.tags.allows_promotion()
+                && (it.doc.ineligible.is_none() || self.has_lost_wal(it))
+        };
+        let members = self.members.values();
+        members
+            .filter(|it| !self.is_led_by(&it.name) && can_be_promoted(it) && responds(it))
+            .max_by_key(|it| (it.doc.timeline, it.position()))
     }
 
     /// The complete command for a manual failover to this member, for hints.

@@ -79,6 +79,21 @@ fn footer_shows_maintenance_mode_and_scheduled_switchover() {
 }
 
 #[test]
+fn the_hint_for_a_manual_failover_names_no_unreachable_member() {
+    let mut stage = Stage::new(&["a", "b", "c"]);
+    stage.put("config", json!({"synchronous_mode": true}));
+    stage.put("sync", json!({"leader": "a", "quorum": 0}));
+    stage.member("b", json!({"role": "replica", "xlog_location": 100}));
+    stage.member("c", json!({"role": "replica", "xlog_location": 200}));
+    stage.keys.delete("leader");
+    stage.keys.delete("members/a");
+    let listed = |stage: &Stage| stage.run_as("pgherd", &["list"], "").out;
+    assert!(listed(&stage).contains("--candidate c "));
+    stage.members.remove("c");
+    assert!(listed(&stage).contains("--candidate b "));
+}
+
+#[test]
 fn only_pgherd_lists_awaited_synchronous_members() {
     let stage = Stage::new(&["a", "b", "c"]);
     stage.put("config", json!({"synchronous_mode": true}));

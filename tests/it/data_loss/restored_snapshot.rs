@@ -1,5 +1,5 @@
-//! The leader's data and state directories are restored from a snapshot while its lease is valid.
-//! Name, lease and timeline still match, but acknowledged commits are missing.
+//! A member's data and state directories are restored from a snapshot. Name and timeline still
+//! match, and so may the leader's lease, but acknowledged commits are missing.
 
 use crate::scenario::*;
 use crate::support::*;
@@ -105,4 +105,84 @@ fn a_leader_restored_from_a_snapshot_waits_for_a_synchronous_standby_that_is_dow
 
     cluster.nodes[1].start();
     assert_standby_takes_over(&mut cluster);
+}
+
+/// The standby's snapshot has the rows 1 to 100. Both members have the rows 1 to 1,000.
+fn cluster_with_standby_snapshot() -> Cluster {
+    let mut cluster = Cluster::prepare(2, options());
+    let settings = json!({"synchronous_mode": true, "synchronous_mode_strict": true});
+    bootstrap_with(&cluster, &settings);
+    start_with_ledger(&mut cluster);
+    enable_rewind(&cluster);
+    await_sync_standbys(&cluster, &["pg2"]);
+    insert_rows(&cluster.nodes[0], 1..=100);
+    take_snapshot(&cluster.nodes[1]);
+    insert_rows(&cluster.nodes[0], 101..=1_000);
+    cluster
+}
+
+/// Returns when the primary has observed the failure, and has completed two DCS requests since.
+fn revert_standby(cluster: &mut Cluster) {
+    cluster.nodes[1].kill_node();
+    restore_snapshot(&cluster.nodes[1]);
+    let primary = &cluster.nodes[0];
+    eventually(PATIENCE, "the primary notices the failure", || {
+        let status = primary.status();
+        (status["state"] == "running" && status["replication"].get(0).is_none()).then_some(())
+    });
+    (0..2).for_each(|_| await_renewal(primary));
+}
+
+#[test]
+fn a_standby_reverted_to_a_snapshot_is_promoted_only_by_a_manual_failover() {
+    let mut cluster = cluster_with_standby_snapshot();
+    revert_standby(&mut cluster);
+    cluster.nodes[0].kill_node();
+    cluster.nodes[1].start();
+    eventually(PATIENCE, "the reverted standby reports WalLost", || {
+        let reported = has_reported(&cluster.nodes[1], "WalLost");
+        assert_not_primary(&cluster.nodes[1]);
+        reported.then_some(())
+    });
+    eventually(PATIENCE, "pgherd list names the override", || {
+        let list = cluster.run(1, &["list"]);
+        list.contains("recovered: pgherd failover --candidate pg2")
+            .then_some(())
+    });
+
+    cluster.run(1, &["failover", "test", "--candidate", "pg2", "--force"]);
+    assert_eq!(cluster.await_primary(), 1);
+    eventually(PATIENCE, "the leader publishes the accepted loss", || {
+        let status = cluster.keys().get("status")?.json();
+        (status["pgherd_accepted_losses"] == json!([1])).then_some(())
+    });
+    cluster.nodes[0].start();
+    cluster.await_streaming(0);
+    assert_rows(&cluster.nodes[0], 1..=100);
+}
+
+#[test]
+fn a_former_primary_keeps_the_commits_that_a_reverted_standby_has_lost() {
+    let mut cluster = cluster_with_standby_snapshot();
+    revert_standby(&mut cluster);
+    cluster.nodes[0].kill_node();
+    // As if the primary had failed before it could publish the standby's position.
+    let mut status = cluster.keys().get("status").expect("a status key").json();
+    status["pgherd_flushed"] = json!({});
+    cluster
+        .keys()
+        .put("status", status.to_string().as_bytes(), 0);
+    cluster.nodes[1].start();
+    assert_eq!(cluster.await_primary(), 1);
+
+    let mark = cluster.nodes[0].log_mark();
+    cluster.nodes[0].start();
+    eventually(PATIENCE, "the member key names pgherd reinit", || {
+        assert_no_reason(&cluster.nodes[0], mark, &["Rewinding"]);
+        needs_reinit(&cluster, 0).then_some(())
+    });
+    assert!(cluster.try_run(1, &["status"]).is_err(), "the status is OK");
+    cluster.nodes[0].terminate();
+    cluster.nodes[0].revoke_lease();
+    assert_eq!(rows_while_down(&cluster.nodes[0]).len(), 1_000);
 }

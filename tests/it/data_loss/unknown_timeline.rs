@@ -36,6 +36,11 @@ fn a_timeline_unknown_to_the_leader_is_discarded_only_by_reinit() {
     });
     cluster.nodes[1].kill_node();
     cluster.nodes[0].start();
+    eventually(PATIENCE, "the former primary reports its timeline", || {
+        assert!(!is_writable(&cluster.nodes[0]), "it was promoted");
+        has_reported(&cluster.nodes[0], "TimelineBehind").then_some(())
+    });
+    cluster.run(0, &["failover", "test", "--candidate", "pg1", "--force"]);
     assert_eq!(cluster.await_primary(), 0);
     assert_eq!(timeline(&cluster.nodes[0]), 3);
     insert_rows(&cluster.nodes[0], 2_001..=2_010);

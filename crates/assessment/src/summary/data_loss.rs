@@ -126,10 +126,11 @@ fn survivors<'a>(observed: &'a Observed<'a>) -> Vec<&'a ObservedMember<'a>> {
     if primaries.any(|member| !key.is_led_by(&(&member.key.name).into())) {
         return Vec::new();
     }
-    // The disk of a former primary may have been restored from a snapshot.
+    // The disk of a member may have been restored from a snapshot.
     let has_lost_wal = |member: &ObservedMember| {
-        key.is_led_by(&(&member.key.name).into())
-            && member.wal_end() < observed.cluster.status.optime
+        let was_primary = key.is_led_by(&(&member.key.name).into());
+        (was_primary && member.wal_end() < observed.cluster.status.optime)
+            || observed.cluster.has_lost_wal(member.key)
     };
     (observed.members.iter())
         .filter(|member| {

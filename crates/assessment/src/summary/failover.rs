@@ -177,12 +177,10 @@ fn no_successor(observed: &Observed, prediction: &Explanation) -> Error {
 /// If no member serves writes: the hint for a manual failover to the most advanced standby. That
 /// would not skip an operation that keeps failing there, nor any member's check of the other site.
 fn last_resort(observed: &Observed, conditions: &[Reported]) -> Option<String> {
-    let candidates = observed
-        .standbys()
-        .filter(|it| it.key.doc.is_eligible() && unavailability(observed, it).is_none());
-    let best = candidates
-        .map(|it| it.key)
-        .max_by_key(|it| (it.doc.timeline, it.position()))?;
+    let best = observed.cluster.failover_candidate(|candidate| {
+        let member = observed.member(candidate.name.as_str());
+        member.is_some_and(|it| unavailability(observed, it).is_none())
+    })?;
     let command = observed
         .cluster
         .failover_command(&observed.status.settings, &best.name);

@@ -15,6 +15,8 @@ const SYSTEM: &str = "pgherd_system_id";
 /// Other fields that only pgherd writes there.
 const ENDED_ON: &str = "pgherd_ended_on";
 const PUBLISHED_BY: &str = "pgherd_published_by";
+const FLUSHED: &str = "pgherd_flushed";
+const ACCEPTED_LOSSES: &str = "pgherd_accepted_losses";
 const PADDING: &str = "pgherd_padding";
 const EARLY_FAILOVERS: &str = "pgherd_early_failovers";
 const ORIGINS: &str = "pgherd_origins";
@@ -78,6 +80,8 @@ pub(super) fn status(value: &[u8], faults: &mut Faults) -> StatusKey {
             .map(Timeline),
         published_by: own_field::<(String, u32)>(&document, PUBLISHED_BY)
             .map(|(name, timeline)| (MemberName(name), Timeline(timeline))),
+        flushed: own_field(&document, FLUSHED).unwrap_or_default(),
+        accepted_losses: timelines(&document, ACCEPTED_LOSSES),
         padding: own_field(&document, PADDING).map(|(start, end)| WalPadding { start, end }),
         early_failovers: timelines(&document, EARLY_FAILOVERS),
         consumer_slots: own_field(&document, CONSUMER_SLOTS).unwrap_or_default(),
@@ -178,6 +182,9 @@ pub fn encode_status(status: &StatusKey) -> Vec<u8> {
     if let Some((name, timeline)) = &status.published_by {
         document.insert(PUBLISHED_BY.into(), serde_json::json!([name, timeline.0]));
     }
+    if !status.flushed.is_empty() {
+        document.insert(FLUSHED.into(), serde_json::json!(status.flushed));
+    }
     if let Some(WalPadding { start, end }) = status.padding {
         document.insert(PADDING.into(), serde_json::json!([start, end]));
     }
@@ -195,6 +202,7 @@ pub fn encode_status(status: &StatusKey) -> Vec<u8> {
     }
     for (name, timelines) in [
         (EARLY_FAILOVERS, &status.early_failovers),
+        (ACCEPTED_LOSSES, &status.accepted_losses),
         (ABANDONED_TIMELINES, &status.abandoned_timelines),
     ] {
         if !timelines.is_empty() {

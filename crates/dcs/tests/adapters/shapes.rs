@@ -45,6 +45,8 @@ const STATUS: DcsWrite = DcsWrite::Status(StatusKey {
     system: None,
     ended_on: None,
     published_by: None,
+    flushed: std::collections::BTreeMap::new(),
+    accepted_losses: Vec::new(),
     padding: None,
     early_failovers: Vec::new(),
     abandoned_timelines: Vec::new(),

@@ -9,6 +9,7 @@ use super::voting::{may_vote, own_fencing_vote, receiver_stopped_since, revoke_v
 use crate::election::preference::Preference;
 use crate::election::race;
 use crate::election::ranking::Slots;
+use crate::lineage::lost_wal;
 use crate::state::requests::TrackedRequest;
 use crate::sync::{FencingVote, Tally, key_of_new_leader, tally};
 use crate::{LeaderLock, View};
@@ -247,6 +248,10 @@ impl Candidate<'_> {
         if is_fresh(early.voters.as_ref(), now) {
             fencing_votes.extend(early.fencing_votes.iter().cloned());
         }
+        fencing_votes.retain(|it| {
+            lost_wal::of_standby(self.cluster, it.voter.member(), it.timeline, it.position)
+                .is_none()
+        });
         if self.defers_to_peer(&fencing_votes) {
             return;
         }

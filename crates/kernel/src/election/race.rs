@@ -110,6 +110,10 @@ pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) ->
         if matches!(reason, Reason::LagTooLarge { .. }) {
             return reduce_lag(view, cluster, running, responses, reason, now);
         }
+        if matches!(reason, Reason::BehindShutdown { .. }) {
+            // The last WAL may still be in transit.
+            return reduce_lag(view, cluster, running, responses, reason, now).after_observation();
+        }
         return Verdict::hold_until(reason, now + PEER_STATUS_MAX_AGE);
     }
     if let Some(until) = wal_still_arrives(view, running, lost_at, now) {

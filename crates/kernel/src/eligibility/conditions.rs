@@ -4,7 +4,7 @@
 use super::facts::{Facts, Received};
 use super::synchronous;
 use crate::lineage::Lineage;
-use crate::lineage::lost_wal::LostWal;
+use crate::lineage::origin;
 use crate::verdict::Verdict;
 use crate::{Reason, View};
 use pgherd_types::{Cluster, FailoverKey, Initialize, Stage, SyncMode, Timeline, TimelineCause};
@@ -149,13 +149,19 @@ pub fn not_synchronous(it: &Facts) -> Option<Verdict> {
     Some(Verdict::hold(Reason::NotSynchronous { bar, members }))
 }
 
-/// In a synchronous mode or after a rollback of the DCS, the member has lost WAL that it once had.
+/// The member has lost WAL that it had flushed.
 pub fn lost_wal(it: &Facts) -> Option<Verdict> {
-    let Lineage::LacksWal(LostWal { end, flushed }) = it.lineage() else {
-        return None;
-    };
-    let is_rolled_back = it.local.is_some_and(|(view, _)| view.rollback().is_some());
-    (is_rolled_back || it.is_synchronous()).then(|| Verdict::hold(Reason::WalLost { end, flushed }))
+    match it.lineage() {
+        Lineage::LacksWal(lost) => Some(Verdict::hold(lost.reason())),
+        _ => None,
+    }
+}
+
+/// The member was promoted outside pgherd, and another member was the cluster's last primary.
+pub fn foreign_timeline(it: &Facts) -> Option<Verdict> {
+    let (view, _) = it.local?;
+    let (primary, timeline) = origin::rival(view, it.cluster)?;
+    Some(Verdict::hold(Reason::ForeignTimeline { timeline, primary }))
 }
 
 /// The lag exceeds `maximum_lag_on_failover`, except in a synchronous election.
@@ -186,16 +192,43 @@ pub fn lag(it: &Facts) -> Option<Verdict> {
     (lag_bytes > limit_bytes && !it.position.is_zero()).then(|| Verdict::hold(reason))
 }
 
-/// With `check_timeline`, the member is not on the latest timeline.
+/// The primary has shut down cleanly, and the member lacks some of its WAL, unless it was streaming
+/// until then.
 ///
-/// This does not apply to a standby cluster, whose timelines are those of its source.
+/// The shutdown of a machine can terminate the WAL senders before the last records are written. A
+/// standby that has kept running is then as eligible as after a crash, if the `sync` key or the last
+/// position before the shutdown vouches for it.
+pub fn before_shutdown(it: &Facts) -> Option<Verdict> {
+    let ((view, _), status) = (it.local?, &it.cluster.status);
+    let (end, shutdown) = (it.position, status.optime);
+    let is_final = it.cluster.leader.is_none()
+        && view.postgres.when() >= view.history.leaderless_since()
+        && !end.is_zero();
+    let is_behind = it.received != Received::Anything
+        && it.settings.standby_cluster.is_none()
+        && it.timeline <= Some(status.ended_on?)
+        && end < shutdown;
+    let was_streaming =
+        view.lineage.has_streamed && (it.has_ballot() || end >= view.lineage.last_published);
+    (is_final && is_behind && !was_streaming)
+        .then(|| Verdict::hold(Reason::BehindShutdown { end, shutdown }))
+}
+
+/// A later timeline has had a primary. In a synchronous election this applies only with
+/// `check_timeline`.
+///
+/// The winner of a synchronous election has every acknowledged commit of that timeline, if there is
+/// one. The timelines of a standby cluster are those of its source.
 pub fn old_timeline(it: &Facts) -> Option<Verdict> {
-    let is_checked = it.settings.check_timeline
+    let ours = it.timeline;
+    let is_asynchronous = matches!(it.received, Received::Electable(_)) && !it.has_ballot();
+    let is_checked = (it.settings.check_timeline || (is_asynchronous && ours.is_some()))
         && it.settings.standby_cluster.is_none()
         && it.received != Received::Anything;
-    let last = it.cluster.history.as_ref().filter(|_| is_checked)?.last();
-    let latest = last.map_or(Timeline(1), |row| row.timeline.next());
-    let ours = it.timeline;
+    let rows = it.cluster.history.as_ref();
+    let recorded = rows.map(|rows| rows.last().map_or(Timeline(1), |row| row.timeline.next()));
+    let published = it.cluster.status.published_by.as_ref().map(|(_, on)| *on);
+    let latest = recorded.max(published).filter(|_| is_checked)?;
     (ours < Some(latest)).then(|| Verdict::hold(Reason::TimelineBehind { ours, latest }))
 }
 

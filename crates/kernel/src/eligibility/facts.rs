@@ -99,7 +99,7 @@ impl<'a> Facts<'a> {
     }
 
     /// Whether the election relies on the `sync` key.
-    pub(super) fn is_synchronous(&self) -> bool {
+    fn is_synchronous(&self) -> bool {
         match self.local {
             Some((view, _)) => synchronous::ballot(view, self.cluster, self.request) != Ok(None),
             None => self.settings.sync_mode() != SyncMode::Off,

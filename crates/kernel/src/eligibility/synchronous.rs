@@ -1,7 +1,7 @@
 //! Whether the `sync` key admits this node to an election.
 
 use crate::View;
-use crate::lineage::{Evidence, Lineage, classify};
+use crate::lineage::lost_wal;
 use crate::sync::{Ballot, Bar, RaceRule, may_race};
 use alloc::vec::Vec;
 use pgherd_types::{Cluster, FailoverKey, Member, MemberName, SyncKey, SyncName, SyncSeen};
@@ -48,15 +48,8 @@ fn as_substitute(cluster: &Cluster, seen: &SyncSeen) -> Option<Ballot> {
     let members = cluster.members.values();
     let mut listed = members.filter(|it| key.has_member(&SyncName::from(&it.name)));
     let is_excluded = |it: &Member| {
-        let position = it.position();
         !it.doc.is_eligible()
-            || matches!(
-                classify(
-                    cluster,
-                    Evidence::Reported(&it.name, it.doc.timeline, position)
-                ),
-                Lineage::LacksWal(_)
-            )
+            || lost_wal::of_member(cluster, &it.name, it.doc.timeline, it.position()).is_some()
     };
     listed.all(is_excluded).then(|| Ballot {
         key: key.clone(),

@@ -1,11 +1,13 @@
-//! Detects a data directory that has lost WAL which it had as a primary, for example because its
-//! disk was restored from a snapshot. Member name, lease and timeline are unchanged then. Only
-//! positions show it: those that the primary published, and those that its standbys received.
+//! Detects a data directory that has lost WAL, for example because its disk was restored from a
+//! snapshot. Member name, lease and timeline are unchanged then. Only positions show it: the one
+//! that a primary has published, those that its standbys have received, and the one that the
+//! primary has published for each other member ([`super::flushed`]).
 
+use crate::state::lineage::Position;
 use crate::{Reason, View};
 use pgherd_types::{
-    Cluster, ControlData, Lsn, Member, MemberName, PeerReport, PeerResponse, RunningServer,
-    Timeline,
+    Cluster, ControlData, Instant, Lsn, Member, MemberName, PeerReport, PeerResponse,
+    RunningServer, Server, Timeline,
 };
 
 /// The smallest size of a WAL page, and a divisor of all others.
@@ -47,13 +49,29 @@ pub(crate) fn of_member(
     (end < complete_records_end(flushed)).then_some(LostWal { end, flushed })
 }
 
-/// Up to where a flushed position certainly covers complete records. A flush ends at a record or at
-/// a page boundary, and only the latter can lie inside a record that a crash discards.
-fn complete_records_end(flushed: Lsn) -> Lsn {
-    if flushed.0.is_multiple_of(WAL_PAGE_BYTES) {
-        Lsn(flushed.0.saturating_sub(INCOMPLETE_RECORD_BYTES_MAX))
-    } else {
-        flushed
+/// Checks a member that was not the last primary. Its position must have been sampled after the
+/// `status` key was read.
+pub(crate) fn of_standby(
+    cluster: &Cluster,
+    member: &MemberName,
+    timeline: Option<Timeline>,
+    end: Lsn,
+) -> Option<LostWal> {
+    let &(flushed_on, flushed) = cluster.status.flushed.get(member)?;
+    (!end.is_zero() && (timeline?, end) < (flushed_on, flushed)).then_some(LostWal { end, flushed })
+}
+
+/// A flush ends at a record or at a page boundary, and only the latter can lie inside a record that
+/// a crash discards.
+pub(super) fn is_record_end(flushed: Lsn) -> bool {
+    !flushed.0.is_multiple_of(WAL_PAGE_BYTES)
+}
+
+/// Up to where a flushed position is assumed to cover complete records.
+pub(super) fn complete_records_end(flushed: Lsn) -> Lsn {
+    match is_record_end(flushed) {
+        true => flushed,
+        false => Lsn(flushed.0.saturating_sub(INCOMPLETE_RECORD_BYTES_MAX)),
     }
 }
 
@@ -89,11 +107,26 @@ impl View {
     }
 
     /// Remembers a loss of WAL until this node has passed that position or runs as the primary.
-    pub(crate) fn note_lost_wal(&mut self) {
-        let (Some(cluster), Some(postgres)) = (self.cluster.get(), self.postgres.get()) else {
+    pub(crate) fn note_lost_wal(&mut self, now: Instant) {
+        let Some(cluster) = self.cluster.get() else {
             return;
         };
-        let local = match postgres.serving() {
+        if cluster.status.ended_on.is_none() {
+            self.lineage.last_published = cluster.status.optime;
+        }
+        let flushed = self.own_flushed(cluster);
+        let read_at = self.lineage.flushed_read(flushed, now);
+        let Some(postgres) = self.postgres.get() else {
+            return;
+        };
+        // An earlier observation may precede the flush. An election always uses a later one.
+        let observed_at = self.postgres.when();
+        let leaderless_since = self.history.leaderless_since().unwrap_or(read_at);
+        let flushed = flushed.filter(|_| observed_at >= Some(read_at.min(leaderless_since)));
+        let serving = postgres.serving();
+        self.lineage.has_streamed &= !matches!(postgres.server, Server::Stopped | Server::Starting);
+        self.lineage.has_streamed |= serving.is_some_and(|it| it.streaming);
+        let local = match serving {
             Some(running) => running.timeline.zip(running.position()),
             None => postgres
                 .control()
@@ -109,9 +142,19 @@ impl View {
             let published_on = cluster.status.published_by.as_ref().map(|(_, on)| *on);
             self.lineage
                 .lost(published_on.map(|timeline| (timeline, lost.flushed)));
+        } else if Some((timeline, end)) < flushed {
+            self.lineage.lost(flushed);
         } else {
             self.lineage.reached((timeline, end));
         }
+    }
+
+    /// The timelines of a standby cluster are those of its source, which may have discarded WAL.
+    fn own_flushed(&self, cluster: &Cluster) -> Option<Position> {
+        let of = |name: &MemberName| cluster.status.flushed.get(name).copied();
+        let former = self.former_name(cluster).and_then(|it| of(it.member()));
+        let flushed = of(&self.me.name).max(former);
+        flushed.filter(|_| self.settings.standby_cluster.is_none())
     }
 }
 

@@ -3,11 +3,12 @@
 //!
 //! One rule prevents that: a former primary whose promotion the history does not record gets no
 //! upstream until its WAL has been compared with the leader's. The content of `standby.signal`
-//! records that the data directory was a primary, so the rule also holds after a restart.
+//! records that the data directory was a primary, so the rule also holds after a restart. Until
+//! then the member is not promoted automatically either ([`rival`]).
 
 use crate::View;
 use alloc::boxed::Box;
-use pgherd_types::{ControlData, Member, Operation, Timeline, WalComparison};
+use pgherd_types::{Cluster, ControlData, Member, MemberName, Operation, Timeline, WalComparison};
 
 /// What the history shows about the promotion that began the local timeline.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,6 +50,19 @@ pub fn is_unverified_primary(view: &View) -> bool {
         && has_reliable_history(view)
         && origin(view) != Origin::Recorded
         && is_verified() != Some(true)
+}
+
+/// The cluster's last primary and the local timeline, if this data directory was a primary on the
+/// same timeline ID, or on a later one that no member has reserved. The `history` key cannot show
+/// that, because a primary may fail before it has written its row.
+pub fn rival(view: &View, cluster: &Cluster) -> Option<(MemberName, Timeline)> {
+    let ours = view.control().filter(|it| it.was_primary)?.wal_timeline();
+    let (primary, theirs) = cluster.status.published_by.as_ref()?;
+    let is_other = *primary != view.me.name && view.me.former_name.as_ref() != Some(primary);
+    let is_unreserved = ours > *theirs && Some(ours) > cluster.latest_timeline();
+    let is_comparable = has_reliable_history(view) && !view.system_id_changed(cluster);
+    (is_other && is_comparable && (ours == *theirs || is_unreserved))
+        .then(|| (primary.clone(), ours))
 }
 
 pub fn has_reliable_history(view: &View) -> bool {

@@ -3,6 +3,7 @@
 use crate::early::EarlyMemory;
 use crate::state::dcs_rollback::DcsProgress;
 use crate::state::failsafe::FailsafeAcks;
+use crate::state::lineage::Protected;
 use crate::state::view::{Unmanaged, View};
 use pgherd_types::{Instant, LeaseGrant, MemberName, Revision};
 
@@ -14,6 +15,7 @@ pub struct Records {
     pub leader_grant: Option<LeaseGrant>,
     /// Maintenance mode is on.
     pub paused: bool,
+    pub protected: Option<Protected>,
     pub unmanaged: Option<Unmanaged>,
     pub fencing_vote: RecordedVote,
     /// `None` if the previous agent left no record.
@@ -26,6 +28,7 @@ impl Records {
         Self {
             leader_grant: view.leader_grant(),
             paused: view.settings.pause,
+            protected: view.lineage.protected(),
             unmanaged: view.unmanaged,
             fencing_vote: RecordedVote::of(&view.early),
             failsafe_acks: Some(view.failsafe.acks().clone()),

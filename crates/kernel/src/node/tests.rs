@@ -68,6 +68,7 @@ fn a_new_node_persists_what_it_was_started_with() {
             fencing_vote,
             failsafe_acks: Some(Default::default()),
             dcs_progress: None,
+            protected: None,
         };
         let startup = Startup {
             records: records.clone(),

@@ -343,6 +343,16 @@ impl Reason {
                  data directory may have been restored from a snapshot",
                 hint = "start a member that has this WAL, or accept the data loss with {failover}"
             ),
+            Self::BehindShutdown { end, shutdown } => err!(
+                "the local WAL ends at {end}, but the former primary was shut down at {shutdown}",
+                hint = "start a member that has this WAL, or accept the data loss with {failover}"
+            ),
+            Self::ForeignTimeline { timeline, primary } => err!(
+                "this member was promoted to timeline {timeline} outside pgherd, and may lack the \
+                 commits of the last primary {primary}",
+                hint = "start {primary} or one of its standbys, or accept the data loss with \
+                        {failover}"
+            ),
             Self::ArchiveSuspended => err!(
                 "the archive may have more WAL, but is suspended until after_upgrade has succeeded",
                 hint = "see the agent's log, or accept the data loss with {failover}"

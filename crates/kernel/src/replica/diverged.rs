@@ -22,6 +22,8 @@
 //! the ID of one of the leader's timelines, `pg_rewind` cannot find the fork. It has nothing to
 //! protect either, and is reinitialized under the same condition.
 //!
+//! No policy discards protected commits that the leader lacks ([`crate::lineage::protected`]).
+//!
 //! The leader lists the last eight timelines that may be rewound by default in the `status` key,
 //! because an old primary may return several failovers later.
 //!
@@ -32,6 +34,7 @@
 
 use crate::lineage::divergence::{has_no_acknowledged_commit, is_covered_by_policy};
 use crate::lineage::origin::comparison;
+use crate::lineage::protected::unaccepted_loss;
 use crate::replica::source::Source;
 use crate::state::lineage::Diverged;
 use crate::state::update::ViewUpdate;
@@ -41,7 +44,7 @@ use crate::{Reason, View};
 use alloc::borrow::ToOwned;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, ControlData, Error, Instant, Member, MemberName, Operation, Upstream, err,
+    Cluster, ControlData, Error, Instant, Lsn, Member, MemberName, Operation, Upstream, err,
 };
 
 /// Failed `pg_rewind` attempts after which the member may be reinitialized.
@@ -62,6 +65,15 @@ fn unknown_timeline() -> Error {
         "the leader does not have this timeline, so this may be the only copy of its commits and \
          it is not rewound or reinitialized automatically",
         hint = "to discard the data, run pgherd reinit"
+    )
+}
+
+fn protected_commits(end: Lsn) -> Error {
+    err!(
+        "the leader lacks WAL up to {end} that synchronous standbys had confirmed, so this may be \
+         the only copy of acknowledged commits and it is not rewound or reinitialized \
+         automatically",
+        hint = "save any data you need, then accept the loss with pgherd reinit"
     )
 }
 
@@ -175,13 +187,17 @@ pub fn diverged(
     let is_foreign = compared.has_duplicate_id
         || control.has_duplicate_timeline
         || !is_covered_by_policy(cluster, &found);
-    if is_foreign && !compared.is_disposable && !control.rewind_interrupted {
+    let protection = match is_foreign {
+        true => Some(unknown_timeline()),
+        false => unaccepted_loss(view, cluster, &found).map(protected_commits),
+    };
+    if protection.is_some() && !compared.is_disposable && !control.rewind_interrupted {
         if !cluster.status_is_leaders && leader.doc.pgherd.is_some() {
-            // The leader may be about to declare the timeline abandoned.
+            // The leader may be about to declare the timeline abandoned, or the loss accepted.
             let cause = "the leader has not published its status yet";
             return Verdict::hold(Reason::DivergenceUnknown { cause });
         }
-        let remark = Some(unknown_timeline());
+        let remark = protection;
         return report(Diverged { remark, ..found });
     }
     let by_default =

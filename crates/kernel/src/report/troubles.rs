@@ -7,7 +7,10 @@ use crate::{Reason, View, steps};
 
 use alloc::vec::Vec;
 use core::time::Duration;
-use pgherd_types::{Disk, Error, Instant, MemberName, RunningServer, SlowNetwork, err};
+use pgherd_types::{
+    Disk, Error, Instant, Member, MemberName, PeerReport, PeerResponse, RunningServer, SlowNetwork,
+    err,
+};
 
 /// Every member reads every member key. The log and `/patroni` have the full text.
 const TROUBLE_CHARS_MAX: usize = 1000;
@@ -66,12 +69,21 @@ pub fn failing_operation(view: &View, now: Instant) -> Option<Error> {
     is_retried.then(|| err!("{what} keeps failing", source = cause))
 }
 
-/// The message of a member's reason, in which a hint has the complete command.
+/// The message of a member's reason, in which a hint has the complete command. It names that member
+/// only if no other one is a better candidate.
 pub fn message_about(view: &View, member: &MemberName, reason: &Reason) -> Error {
     let store = &view.me.store;
     match view.cluster.get() {
         Some(cluster) => {
-            reason.message_with(store, &cluster.failover_command(&view.settings, member))
+            let responds = |it: &Member| {
+                let is_silent = |report: &PeerReport| {
+                    report.name == it.name && matches!(report.response, PeerResponse::Silent(_))
+                };
+                !view.peers.reports().iter().any(is_silent)
+            };
+            let candidate = cluster.failover_candidate(responds);
+            let candidate = candidate.map_or(member, |it| &it.name);
+            reason.message_with(store, &cluster.failover_command(&view.settings, candidate))
         }
         None => reason.message(store),
     }
@@ -91,6 +103,8 @@ fn trouble(view: &View, reason: &Reason) -> Option<Error> {
         | Reason::DatabaseMissing
         | Reason::WalRemoved { .. }
         | Reason::WalLost { .. }
+        | Reason::BehindShutdown { .. }
+        | Reason::ForeignTimeline { .. }
         | Reason::DcsRolledBack { .. }
         | Reason::RestoreWouldLoseCommits
         | Reason::ReplicationLimitReached { .. }

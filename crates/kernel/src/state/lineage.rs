@@ -1,8 +1,47 @@
 //! What this agent remembers about the local data directory for [`crate::lineage`].
 
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
-use pgherd_types::{Error, Instant, Lsn, Operation, Timeline, WalComparison};
+use pgherd_types::{Error, Instant, Lsn, MemberName, Operation, SystemId, Timeline, WalComparison};
+
+/// Positions are ordered by their timeline first.
+pub type Position = (Timeline, Lsn);
+
+/// The quorum guarantee covers this primary's WAL up to this position. It is persisted.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub struct Protected {
+    pub system: SystemId,
+    pub timeline: Timeline,
+    pub lsn: Lsn,
+}
+
+/// What the standbys have flushed of the timeline on which this node was last the primary.
+#[derive(Clone, Debug, Default)]
+pub struct Confirmations {
+    system: Option<SystemId>,
+    positions: BTreeMap<MemberName, Position>,
+    /// The slots through which members streamed at the last observation.
+    pub active_slots: Vec<(MemberName, String)>,
+}
+
+impl Confirmations {
+    /// Discards the positions that are not part of the primary's current timeline.
+    pub fn observed(&mut self, system: SystemId, (timeline, flushed): Position) {
+        let is_same_system = self.system.replace(system) == Some(system);
+        self.positions
+            .retain(|_, it| is_same_system && it.0 == timeline && it.1 <= flushed);
+    }
+
+    pub fn raise(&mut self, member: MemberName, position: Position) {
+        let known = self.positions.entry(member).or_insert(position);
+        *known = position.max(*known);
+    }
+
+    pub fn of(&self, system: Option<SystemId>) -> impl Iterator<Item = (&MemberName, &Position)> {
+        self.positions.iter().filter(move |_| self.system == system)
+    }
+}
 
 /// The local WAL has diverged from the leader's history.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -29,7 +68,17 @@ impl Diverged {
 #[derive(Clone, Debug, Default)]
 pub struct LineageMemory {
     primary_verified: bool,
-    lost_position: Option<(Timeline, Lsn)>,
+    lost_position: Option<Position>,
+    /// The position that the `status` key has for this member, and when it was first read.
+    flushed: Option<(Position, Instant)>,
+    pub confirmations: Confirmations,
+    protected: Option<Protected>,
+    /// This node's timeline when it requested the leader lock for a manual failover.
+    pub forced_on: Option<Timeline>,
+    /// The server has streamed since it was last seen to start.
+    pub has_streamed: bool,
+    /// The last position that a running primary has published.
+    pub last_published: Lsn,
     diverged: Option<Diverged>,
     suspected: Option<(Diverged, Instant)>,
     /// The timeline of the last restore, and when it was first read.
@@ -52,8 +101,29 @@ impl LineageMemory {
     }
 
     /// A position that this node had flushed, has lost, and has not reached again.
-    pub fn lost_position(&self) -> Option<(Timeline, Lsn)> {
+    pub fn lost_position(&self) -> Option<Position> {
         self.lost_position
+    }
+
+    /// Returns when this position was first read.
+    pub fn flushed_read(&mut self, position: Option<Position>, now: Instant) -> Instant {
+        self.flushed.take_if(|(known, _)| Some(*known) != position);
+        self.flushed = self.flushed.or(position.map(|it| (it, now)));
+        self.flushed.map_or(now, |(_, read_at)| read_at)
+    }
+
+    pub fn protected(&self) -> Option<Protected> {
+        self.protected
+    }
+
+    pub fn protected_up_to(&mut self, protected: Protected) {
+        let is_known = self.protected.is_some_and(|it| {
+            (it.system, it.timeline) == (protected.system, protected.timeline)
+                && protected.lsn <= it.lsn
+        });
+        if !is_known {
+            self.protected = Some(protected);
+        }
     }
 
     /// The last confirmed divergence.
@@ -71,11 +141,11 @@ impl LineageMemory {
         self.primary_verified = has_all_wal;
     }
 
-    pub fn lost(&mut self, position: Option<(Timeline, Lsn)>) {
+    pub fn lost(&mut self, position: Option<Position>) {
         self.lost_position = position;
     }
 
-    pub fn reached(&mut self, position: (Timeline, Lsn)) {
+    pub fn reached(&mut self, position: Position) {
         self.lost_position.take_if(|lost| *lost <= position);
     }
 
@@ -102,7 +172,7 @@ impl LineageMemory {
 
     /// The WAL now comes from another server.
     pub fn data_replaced(&mut self) {
-        self.compared = None;
+        (self.compared, self.protected) = (None, None);
     }
 
     /// The result of exactly this comparison.

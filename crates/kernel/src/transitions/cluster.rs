@@ -189,6 +189,7 @@ impl View {
         }
         if leader.name != self.me.name {
             self.leadership.succeeded();
+            self.lineage.forced_on = None;
         }
         self.failsafe.leader_read(leader);
     }

@@ -161,6 +161,7 @@ impl View {
         self.leadership.lock_requested();
         if self.lock(now) == LeaderLock::NotHeld {
             self.dcs_rollback.election_entered();
+            self.note_manual_failover();
             self.lineage.election_entered(ballot::proof(self));
         } else {
             // The term continues, so a promotion can begin without a response.

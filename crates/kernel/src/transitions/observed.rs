@@ -19,7 +19,7 @@ impl View {
         self.take(fact, now.mono);
         self.note_leader_change(before.as_deref(), health, now);
         self.check_former_primary(now.mono);
-        self.note_lost_wal();
+        self.note_lost_wal(now.mono);
         if let Some(cluster) = self.cluster.get() {
             self.unreplicated.check_key(cluster, &self.me.name);
         }

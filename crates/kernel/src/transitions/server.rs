@@ -56,6 +56,8 @@ impl View {
             Server::Unresponsive(_) => self.sync.observation_failed(),
             _ => self.sync.observed(state.controllable(), at),
         }
+        self.note_confirmations(&state);
+        self.note_protected(&state);
         self.unreplicated
             .observed(&state, self.sync.commits_wait_since());
         if let Some(running) = state.running() {

@@ -98,6 +98,7 @@ impl World {
             && node.pg.proc == Proc::Running
             && node.pg.in_recovery;
         let is_eligible = !self.is_ineligible(c)
+            && !self.is_known_to_be_behind(c)
             && node
                 .pg
                 .data

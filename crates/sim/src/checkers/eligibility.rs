@@ -62,22 +62,36 @@ impl World {
             && (!settings.check_timeline || timeline >= newest.unwrap_or(Timeline(1)))
     }
 
-    /// The disk of node `n` was restored, and the DCS shows that the node had more WAL as the
-    /// primary.
+    /// The disk of node `n` was restored, and the DCS shows that the node had more WAL.
     pub fn lacks_published_wal(&self, n: usize) -> bool {
         let (node, status) = (&self.nodes[n], &self.etcd.cluster.status);
-        node.lost_by_restore.is_some()
-            && status
-                .published_by
-                .as_ref()
-                .is_some_and(|(name, timeline)| {
-                    *name == node.me.name && self.held(n) < Some((*timeline, status.optime.0))
-                })
+        let publisher = status.published_by.as_ref();
+        let as_primary = publisher.filter(|(name, _)| *name == node.me.name);
+        let as_primary = as_primary.map(|(_, timeline)| (*timeline, status.optime));
+        let flushed = status.flushed.get(&node.me.name).copied().max(as_primary);
+        node.lost_by_restore.is_some() && self.held(n) < flushed.map(|(on, lsn)| (on, lsn.0))
     }
 
-    /// A restored disk has lost the WAL of the last primary, and no eligible member is known to
-    /// have enough of it. Only a manual failover, which accepts the loss, can give this cluster a
-    /// leader.
+    /// The DCS shows WAL that node `n` must have for an automatic promotion, and lacks: WAL that it
+    /// had flushed, a later timeline in an asynchronous cluster, or the end of a clean shutdown
+    /// that it has not followed as a streaming standby.
+    pub fn is_known_to_be_behind(&self, n: usize) -> bool {
+        let (cluster, evidence) = (&self.etcd.cluster, self.evidence(n));
+        let Some((timeline, end)) = self.held(n) else {
+            return false;
+        };
+        let is_synchronous = cluster.sync.active_in(self.sync.mode).is_some();
+        let mut ended = cluster.history.iter().flatten().map(|row| row.timeline);
+        let published_on = cluster.status.published_by.as_ref().map(|(_, on)| *on);
+        let is_superseded = Some(timeline) < published_on || ended.any(|it| timeline <= it);
+        let missed_shutdown = Some(timeline) <= cluster.status.ended_on
+            && end < cluster.status.optime.0
+            && !(evidence.has_streamed && (is_synchronous || end >= evidence.last_published.0));
+        self.lacks_published_wal(n) || (is_superseded && !is_synchronous) || missed_shutdown
+    }
+
+    /// The cluster knows of WAL that a member lacks, and no eligible member is known to have
+    /// enough of it. Only a manual failover, which accepts the loss, can give this cluster a leader.
     pub fn needs_manual_failover(&self) -> bool {
         let nodes = || 0..self.nodes.len();
         if self.etcd.was_restored && nodes().any(|n| self.nodes[n].pg.data.is_none()) {
@@ -110,15 +124,16 @@ impl World {
                         && !self.lacks_published_wal(*m)
                         && self.held(*m) <= self.held(n)
                 };
-                !self.lacks_published_wal(n) && nodes().filter(votes).count() > key.quorum as usize
+                nodes().filter(votes).count() > key.quorum as usize
             }
         };
         let lost_its_timeline = |n: usize| {
             let lost = self.nodes[n].lost_by_restore.as_ref();
             lost.map(|it| it.timeline) > self.held(n).map(|(timeline, _)| timeline)
         };
-        nodes().any(|n| self.lacks_published_wal(n) || lost_its_timeline(n))
-            && !nodes().any(|n| allows_promotion(n) && is_candidate(n))
+        let is_behind = |n: usize| self.is_known_to_be_behind(n);
+        nodes().any(|n| is_behind(n) || lost_its_timeline(n))
+            && !nodes().any(|n| allows_promotion(n) && is_candidate(n) && !is_behind(n))
     }
 
     /// Has node `m` been able to report its position to node `n` for long enough that `n` must know

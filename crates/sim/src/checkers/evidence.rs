@@ -8,7 +8,7 @@ use crate::world::World;
 use pgherd_kernel::{EarlyFact, Observation};
 use pgherd_types::{
     Cluster, Initialize, Instant, LeaderKey, LeaseGrant, Lsn, MemberName, NodeRequest,
-    OperationEnd, PostgresState, Revision, Settings, SyncMode, SystemId, Timeline,
+    OperationEnd, PostgresState, Revision, Server, Settings, SyncMode, SystemId, Timeline,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +35,10 @@ pub struct Evidence {
     pub postgres: Option<Arc<PostgresState>>,
     /// `None` unless the server was last reported to be a standby.
     pub standby_position: Option<(Timeline, Lsn)>,
+    /// A health check has shown the server streaming, and none has shown it down since.
+    pub has_streamed: bool,
+    /// The last position of a running primary that a read has shown.
+    pub last_published: Lsn,
     /// When a health check last showed a new position, unless that was before the lock was found
     /// free.
     pub wal_arrived_at: Option<Instant>,
@@ -159,6 +163,9 @@ impl Evidence {
         if !self.shows_no_leader() {
             self.wal_arrived_at.take_if(|at| *at < now);
         }
+        if cluster.status.ended_on.is_none() {
+            self.last_published = cluster.status.optime;
+        }
         self.cluster = Some(Arc::clone(cluster));
         self.leader.clone_from(&cluster.leader);
         if let Some(key) = cluster.other_leader(me) {
@@ -182,6 +189,8 @@ impl Evidence {
             self.wal_arrived_at = Some(state.observed_at);
         }
         self.standby_position = position;
+        self.has_streamed &= !matches!(state.server, Server::Stopped | Server::Starting);
+        self.has_streamed |= standby.is_some_and(|it| it.streaming);
         self.postgres = Some(Arc::clone(state));
     }
 }

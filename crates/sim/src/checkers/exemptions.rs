@@ -40,11 +40,11 @@ pub enum Exemption {
     GuaranteeSuspended,
     /// S3, S5: only a foreign WAL receiver has acknowledged a commit.
     ForeignReceiver,
-    /// S3, S9: nothing shows that a restored disk has lost WAL.
+    /// S3, S9: a disk was restored from a snapshot that is newer than its last published position.
     UndetectableDiskRestore,
     /// S5, A1: the `sync` key has been rolled back.
     RestoredSyncKey,
-    /// S5: a node with a restored disk has not caught up yet.
+    /// S5: such a disk lacks acknowledged commits, and has not caught up yet.
     RestoredVoter,
     /// S4, S6: an operator has requested the reinitialization.
     ManualReinitialization,

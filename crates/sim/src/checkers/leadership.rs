@@ -112,6 +112,7 @@ impl World {
         });
         runs && acts
             && registered
+            && !self.is_known_to_be_behind(n)
             && !self.evidence(n).shutdown_requested
             && node.me.tags.allows_promotion()
             && node.watchdog_unusable_until <= now

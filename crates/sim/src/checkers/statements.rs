@@ -124,8 +124,7 @@ impl World {
             || evidence.leader != self.etcd.cluster.leader
             || !self.net.both(End::Node(n), End::Etcd);
         let nodes = || 0..self.nodes.len();
-        let has_undetectable_restore = nodes().any(|m| self.nodes[m].lost_by_restore.is_some())
-            && !nodes().any(|m| self.lacks_published_wal(m));
+        let has_undetectable_restore = nodes().any(|m| self.has_hidden_restore(m));
         match claim {
             Claim::Replica(_) if is_uninformed => Some(Exemption::IsolatedReplica),
             Claim::Replica(standby) => nodes()

@@ -189,11 +189,23 @@ impl World {
         self.checks.guarantee.covered.iter().find_map(lacks)
     }
 
-    /// A disk was restored, and nothing shows node `n` that it lacks commits.
-    fn restore_is_undetectable(&self, n: usize) -> bool {
-        self.nodes.iter().any(|it| it.lost_by_restore.is_some())
+    /// Node `n` has lost commits to a snapshot that is newer than its last published position.
+    pub(super) fn has_hidden_restore(&self, n: usize) -> bool {
+        self.nodes[n].lost_by_restore.is_some()
+            && self.uncovered(n).is_some()
             && !self.lacks_published_wal(n)
-            && !self.reachable_member_is_ahead_of(n)
+    }
+
+    /// A disk was restored, and nothing shows node `n` that it lacks commits. Only a former primary
+    /// can tell that from a member with more WAL, because one synchronous standby may lag another.
+    fn restore_is_undetectable(&self, n: usize) -> bool {
+        let was_standby = |m: &usize| {
+            let lost = self.nodes[*m].lost_by_restore.as_ref();
+            lost.is_some_and(|it| it.standby_signal)
+        };
+        let mut hidden = (0..self.nodes.len()).filter(|m| self.has_hidden_restore(*m));
+        !self.lacks_published_wal(n)
+            && hidden.any(|m| was_standby(&m) || !self.reachable_member_is_ahead_of(n))
     }
 
     /// S3: a new primary has every commit that the guarantee covers.
@@ -248,7 +260,7 @@ impl World {
         if self.checks.guarantee.key_is_restored {
             return self.note_exemption(Exemption::RestoredSyncKey);
         }
-        if self.nodes.iter().any(|it| it.lost_by_restore.is_some()) {
+        if (0..self.nodes.len()).any(|n| self.has_hidden_restore(n)) {
             self.note_exemption(Exemption::RestoredVoter);
         }
         let Some(key) = self.etcd.cluster.sync.active() else {
