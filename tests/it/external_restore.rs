@@ -274,6 +274,29 @@ fn a_duplicate_timeline_stays_protected_across_restarts_and_is_never_promoted() 
 }
 
 #[test]
+fn a_duplicate_timeline_that_was_never_compared_wins_no_election() {
+    let mut restore = Restore::prepare();
+    restore.promote(0, "off", &["CREATE TABLE other ()"]);
+    let rows = "INSERT INTO ledger SELECT -generate_series(1, 5000)";
+    restore.promote(1, "off", &[rows]);
+    restore.start_leader();
+    let cluster = &mut restore.cluster;
+    eventually(PATIENCE, "the leader publishes its timeline", || {
+        let status = cluster.keys().get("status")?.json();
+        status.get("pgherd_published_by").map(drop)
+    });
+    cluster.nodes[0].kill_node();
+    cluster.nodes[1].start();
+    eventually(PATIENCE, "the member reports its timeline", || {
+        assert!(!is_writable(&cluster.nodes[1]), "it was promoted");
+        has_reported(&cluster.nodes[1], "ForeignTimeline").then_some(())
+    });
+    cluster.nodes[0].start();
+    assert_eq!(cluster.await_primary(), 0);
+    assert_rows(&cluster.nodes[0], 1..=12);
+}
+
+#[test]
 fn a_copy_of_the_promoted_server_is_not_mistaken_for_a_duplicate() {
     let mut restore = Restore::prepare();
     restore.promote(0, "off", &["CREATE TABLE other ()"]);

@@ -1,6 +1,6 @@
 //! A former primary has WAL that no other member has.
 
-use crate::scenario::{is_writable, needs_reinit};
+use crate::scenario::{has_reported, is_writable, needs_reinit};
 use crate::support::*;
 use pgherd_testkit::node::Node;
 use serde_json::json;
@@ -131,8 +131,17 @@ fn a_timeline_is_never_used_by_two_nodes() {
         (timeline(&cluster.nodes[first]) == 2).then_some(())
     });
     cluster.nodes[first].sql("CREATE TABLE only_here ()");
+    eventually(PATIENCE, "the history key records the promotion", || {
+        cluster.keys().get("history")?.json().get(0).map(drop)
+    });
     cluster.nodes[first].kill_node();
     cluster.nodes[1 - first].start();
+    let standby = &cluster.nodes[1 - first];
+    eventually(PATIENCE, "the standby reports its timeline", || {
+        has_reported(standby, "TimelineBehind").then_some(())
+    });
+    let failover = ["failover", "test", "--candidate", &standby.name, "--force"];
+    cluster.run(1 - first, &failover);
     let second = cluster.await_primary();
     assert_eq!(second, 1 - first);
     assert_eq!(

@@ -103,7 +103,9 @@ def make_synchronous(cluster: ClusterWithCopy) -> tuple[Node, Node]:
 
 
 def wait_until_held_back(node: Node) -> None:
-    wait_until(f"{node} stays out of the election", lambda: "may be an outdated copy" in node.log_file.read_text(), 90)
+    """The WAL position is checked before the address, but the leader may not have published it yet."""
+    causes = ("may have been restored from a snapshot", "may be an outdated copy")
+    wait_until(f"{node} stays out of the election", lambda: any(it in node.log_file.read_text() for it in causes), 90)
     assert node.scalar("SELECT pg_is_in_recovery()")
 
 
