@@ -7,7 +7,7 @@ use crate::rng::Rng;
 use crate::scenario::Setup;
 use crate::world::{Ev, World};
 use pgherd_kernel::{Protected, RecordedVote};
-use pgherd_types::LeaseGrant;
+use pgherd_types::{LeaseGrant, SyncMode};
 
 /// How long the restore takes if the node is to start within its lease.
 const QUICK_RESTORE_MS: u64 = 1_000;
@@ -32,8 +32,18 @@ impl Setup {
         }
     }
 
+    /// A synchronous cluster with few other faults, in which a standby is restored.
+    pub fn restoring_standby(seed: u64) -> Self {
+        let mut setup = Self::focused(seed, &[Fault::AgentRestart, Fault::EtcdCut]);
+        setup.faults.truncate(2);
+        setup.settings.sync.mode = [SyncMode::On, SyncMode::Quorum][(seed % 2) as usize];
+        setup.settings.early_failover = seed % 4 < 2;
+        setup.settings.rewind.use_pg_rewind = Some(true);
+        setup.with_restored_standby()
+    }
+
     /// Restores a standby. In most runs, the leader fails before that standby has booted.
-    pub fn with_restored_standby(mut self) -> Self {
+    fn with_restored_standby(mut self) -> Self {
         let rng = &mut Rng::new(self.seed ^ 0x57B0_D15C);
         let restored_at = rng.range(12_000, self.heal_at - STANDBY_BOOT_MS);
         let age = rng.range(200, 12_000);

@@ -288,6 +288,7 @@ const MUST_HAPPEN: &[&str] = &[
     "reason:StartingAsStandbyLeader",
     "reason:StoppedToFailOver",
     "reason:TakingVanishedKeyAgain",
+    "reason:BehindShutdown",
     "reason:TimelineBehind",
     "reason:UnresponsiveMakesRoom",
     "reason:VerifyingWal",

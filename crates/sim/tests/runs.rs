@@ -256,6 +256,14 @@ fn the_first_election_after_a_recovery_of_the_store_loses_no_commit() {
 }
 
 #[test]
+fn a_restored_standby_is_not_promoted_below_its_published_position() {
+    let summary = explore(1..101, 3, Setup::restoring_standby);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    let expected = ["reason:WalLost", "reason:QuorumNotReached"].map(str::to_owned);
+    assert_eq!(summary.missing(expected.into_iter()), [""; 0]);
+}
+
+#[test]
 fn timelines_without_acknowledged_commits_are_rewound() {
     let summary = explore(1..151, 3, Setup::short_terms);
     assert!(summary.failures.is_empty(), "{:#?}", summary.failures);

@@ -67,6 +67,7 @@ fn a_lost_database_stays_excluded_after_the_history_was_pruned() {
     let election = |timeline, end| {
         long_after_a_recovery(replica())
             .unlocked()
+            .with_sync_standbys(pgherd_types::SyncMode::On, 0, &[])
             .with_server(|it| (it.timeline, it.received) = (Some(Timeline(timeline)), Lsn(end)))
             .peers(vec![("b", silent()), ("c", silent())])
     };

@@ -61,6 +61,8 @@ pub enum Exemption {
     UnknownTimeline,
     /// L2: the member has diverged and may not be repaired.
     PermanentDivergence,
+    /// L2: the member keeps protected commits that the leader lacks.
+    UnacceptedLoss,
     /// L4: the agent has not yet observed the free lock, the synchronous mode, its server, or
     /// that the synchronous standby is ineligible.
     UninformedAgent,
@@ -140,15 +142,16 @@ impl Exemption {
             Self::AcceptedDataLoss => [1, 2, 1, 0, 4],
             Self::GuaranteeSuspended => [3, 2, 5, 0, 0],
             Self::ForeignReceiver => [93, 32, 36, 0, 24],
-            Self::UndetectableDiskRestore => [1, 0, 1, 0, 0],
+            Self::UndetectableDiskRestore => [8, 3, 3, 0, 3],
             Self::RestoredSyncKey => [0, 0, 0, 0, 0],
-            Self::RestoredVoter => [94, 46, 44, 0, 32],
+            Self::RestoredVoter => [25, 10, 10, 0, 10],
             Self::ManualReinitialization => [187, 82, 79, 0, 81],
             Self::AbandonedTimeline => [13, 3, 7, 1, 4],
             Self::ManualFailoverNeeded => [8, 2, 1, 0, 1],
             Self::ForeignData => [3, 2, 7, 0, 3],
             Self::UnknownTimeline => [66, 16, 48, 1, 34],
             Self::PermanentDivergence => [212, 79, 202, 25, 151],
+            Self::UnacceptedLoss => [2, 1, 1, 0, 1],
             Self::UninformedAgent => [19, 28, 44, 0, 5],
             Self::FailsafeAck => [15, 2, 12, 1, 6],
             Self::NotInFailsafeKey => [0, 0, 2, 0, 0],

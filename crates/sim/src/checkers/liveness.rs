@@ -243,6 +243,14 @@ impl World {
         !is_repaired || oldest_row.is_some_and(|row| timeline < row.timeline)
     }
 
+    /// Node `n` was the primary of a timeline that has lost covered WAL without a manual failover.
+    fn has_unaccepted_loss(&self, n: usize) -> bool {
+        self.nodes[n].recorded_protected.is_some_and(|it| {
+            self.checks.guarantee.truncated.contains(&it.timeline)
+                && !(self.etcd.cluster.status.accepted_losses).contains(&it.timeline)
+        })
+    }
+
     /// The timeline of node `n` is not in the leader's history, and may have acknowledged commits.
     /// Only an operator may discard it.
     fn has_unknown_timeline(&self, n: usize, leader: usize) -> bool {
@@ -335,6 +343,8 @@ impl World {
             Some(Exemption::UnknownTimeline)
         } else if self.has_diverged(n, leader) && self.stays_diverged(n) {
             Some(Exemption::PermanentDivergence)
+        } else if self.has_diverged(n, leader) && self.has_unaccepted_loss(n) {
+            Some(Exemption::UnacceptedLoss)
         } else {
             None
         }

@@ -8,7 +8,7 @@
 use crate::checkers::exemptions::Exemption;
 use crate::world::World;
 use pgherd_types::{SyncKey, SyncMode, SyncName, SyncSeen, Timeline};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
 pub struct QuorumGuarantee {
@@ -20,6 +20,8 @@ pub struct QuorumGuarantee {
     pub key: SyncSeen,
     /// The `sync` key has been rolled back, and no member has written it since.
     pub key_is_restored: bool,
+    /// The timelines whose covered WAL a promotion has lost, or may have lost to a restored disk.
+    pub truncated: BTreeSet<Timeline>,
     /// S5 has to be checked again.
     changed: bool,
 }
@@ -210,6 +212,13 @@ impl World {
 
     /// S3: a new primary has every commit that the guarantee covers.
     pub fn check_quorum_guarantee(&mut self, n: usize) {
+        let restored = self
+            .nodes
+            .iter()
+            .filter_map(|it| it.lost_by_restore.as_ref());
+        let truncated = restored.map(|it| it.timeline);
+        let truncated = Vec::from_iter(truncated.chain(self.uncovered(n).map(|it| it.0)));
+        self.checks.guarantee.truncated.extend(truncated);
         if !self.checks.guarantee.holds {
             if self.uncovered(n).is_some() {
                 self.note_exemption(Exemption::GuaranteeSuspended);
