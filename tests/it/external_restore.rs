@@ -276,9 +276,10 @@ fn a_duplicate_timeline_stays_protected_across_restarts_and_is_never_promoted() 
 #[test]
 fn a_duplicate_timeline_that_was_never_compared_wins_no_election() {
     let mut restore = Restore::prepare();
-    restore.promote(0, "off", &["CREATE TABLE other ()"]);
     let rows = "INSERT INTO ledger SELECT -generate_series(1, 5000)";
     restore.promote(1, "off", &[rows]);
+    // The agent adopts the running primary, which therefore keeps the same timeline ID.
+    restore.recover(0, "promote", "off");
     restore.start_leader();
     let cluster = &mut restore.cluster;
     eventually(PATIENCE, "the leader publishes its timeline", || {

@@ -29,7 +29,7 @@ enum Assumption {
 pub async fn response(query: &str, status: &NodeStatus, requests: &SharedRequests) -> Response {
     let explained = match read(query) {
         Err(cause) => Err(Response::error(StatusCode::BAD_REQUEST, &cause)),
-        Ok(None) => of_leader(RequestExplanation::CURRENT, status, requests).await,
+        Ok(None) => of_leader(current(status, requests).await, status, requests).await,
         Ok(Some(Assumption::LeaderLost)) => {
             let request = without_leader(None, status, requests).await;
             of_leader(request, status, requests).await
@@ -37,6 +37,18 @@ pub async fn response(query: &str, status: &NodeStatus, requests: &SharedRequest
         Ok(Some(Assumption::SiteLost(site))) => of_site(&site, status, requests).await,
     };
     explained.map_or_else(|error| error, |it| Response::json(StatusCode::OK, &it))
+}
+
+/// Without a leader, the hints for a manual failover need to know which members respond.
+async fn current(status: &NodeStatus, requests: &SharedRequests) -> RequestExplanation {
+    let failed = match status.cluster().is_some_and(|it| it.leader.is_none()) {
+        true => without_leader(None, status, requests).await.losses,
+        false => None,
+    };
+    RequestExplanation {
+        losses: None,
+        failed,
+    }
 }
 
 /// Like the summary, this allows for members that have failed but still have a key.

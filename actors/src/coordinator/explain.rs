@@ -7,7 +7,7 @@ use pgherd_api::explain::{Explained, Explanation, Fact};
 use pgherd_assessment::prediction;
 use pgherd_kernel::{LeaderLock, Node, Prediction};
 use pgherd_messages::explain::RequestExplanation;
-use pgherd_types::{Instant, MemberName, NodeStatus, Now, PeerResponse, SyncSeen, millis};
+use pgherd_types::{Instant, Losses, MemberName, NodeStatus, Now, PeerResponse, SyncSeen, millis};
 use serde_json::{Value, json};
 
 impl Handler<RequestExplanation> for Coordinator {
@@ -23,8 +23,9 @@ impl Coordinator {
         let kernel = &self.kernel;
         let current = kernel.predict(now);
         let status = kernel.status(&current.reason, now);
+        let failed = request.losses.as_ref().or(request.failed.as_ref());
         let (decision, election) = match &request.losses {
-            None => (Some(current), prediction::current(kernel, now)),
+            None => (Some(current), prediction::current(kernel, failed, now)),
             Some(losses) => (
                 (kernel.predict_without_leader(now)).filter(|_| losses.site.is_none()),
                 prediction::without_leader(kernel, losses, now),
@@ -32,17 +33,22 @@ impl Coordinator {
         };
         Explanation {
             scope: self.scope.clone(),
-            decision: decision.map(|decision| self.explained(&decision, now.mono)),
+            decision: decision.map(|decision| self.explained(&decision, failed, now.mono)),
             facts: facts(kernel, &status, now.mono),
             ..election
         }
     }
 
-    fn explained(&self, decision: &Prediction, now: Instant) -> Explained {
+    fn explained(&self, decision: &Prediction, failed: Option<&Losses>, now: Instant) -> Explained {
         let again_in_ms = millis(now.until(decision.step_again_at));
         Explained {
             action: decision.action.into(),
-            reason: prediction::reason(&self.kernel, &self.kernel.me().name, &decision.reason),
+            reason: prediction::reason(
+                &self.kernel,
+                &self.kernel.me().name,
+                &decision.reason,
+                failed,
+            ),
             again_in_ms,
         }
     }

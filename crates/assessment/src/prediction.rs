@@ -42,8 +42,8 @@ fn failure(status: &NodeStatus, member: &Member, probe: &Probe) -> Option<Error>
 }
 
 /// Every member, and whether it could become the leader.
-pub fn current(kernel: &Node, now: Now) -> Explanation {
-    of_candidates(kernel, kernel.candidates(now))
+pub fn current(kernel: &Node, failed: Option<&Losses>, now: Now) -> Explanation {
+    of_candidates(kernel, kernel.candidates(now), failed)
 }
 
 /// The election if the leader failed now, together with `losses`.
@@ -60,16 +60,20 @@ pub fn without_leader(kernel: &Node, losses: &Losses, now: Now) -> Explanation {
             remedy: kernel.early_failover_remedy(),
             ttl_ms: kernel.granted_ttl_ms(),
         }),
-        ..of_candidates(kernel, successors)
+        ..of_candidates(kernel, successors, Some(losses))
     }
 }
 
-fn of_candidates(kernel: &Node, candidates: Vec<Candidate>) -> Explanation {
+fn of_candidates(
+    kernel: &Node,
+    candidates: Vec<Candidate>,
+    failed: Option<&Losses>,
+) -> Explanation {
     let member = |candidate: Candidate| ExplainedMember {
         name: candidate.name.as_str().into(),
         leads: candidate.leads,
         could_lead: candidate.could_lead,
-        reason: reason(kernel, &candidate.name, &candidate.reason),
+        reason: reason(kernel, &candidate.name, &candidate.reason, failed),
         outranked: candidate.is_outranked().then_some(true),
         obstacle: candidate.obstacle.map(Into::into),
         host_defects: Some(candidate.host_defects).filter(|defects| !defects.is_empty()),
@@ -82,9 +86,17 @@ fn of_candidates(kernel: &Node, candidates: Vec<Candidate>) -> Explanation {
 }
 
 /// The ID and the text of a member's reason.
-pub fn reason(kernel: &Node, member: &MemberName, reason: &Reason) -> ExplainedReason {
+pub fn reason(
+    kernel: &Node,
+    member: &MemberName,
+    reason: &Reason,
+    failed: Option<&Losses>,
+) -> ExplainedReason {
     ExplainedReason {
         id: reason.id().into(),
-        text: kernel.message_about(member, reason).to_string().into(),
+        text: kernel
+            .message_about(member, reason, failed)
+            .to_string()
+            .into(),
     }
 }

@@ -10,14 +10,20 @@ use pgherd_types::Losses;
 pub struct RequestExplanation {
     /// Explain what would happen if the leader failed now, together with these.
     pub losses: Option<Losses>,
+    /// In a cluster without a leader: the members that cannot be promoted, according to a probe.
+    pub failed: Option<Losses>,
 }
 
 impl RequestExplanation {
-    pub const CURRENT: Self = Self { losses: None };
+    pub const CURRENT: Self = Self {
+        losses: None,
+        failed: None,
+    };
 
     pub const fn without_leader(losses: Losses) -> Self {
         Self {
             losses: Some(losses),
+            failed: None,
         }
     }
 }

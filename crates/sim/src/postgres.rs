@@ -12,7 +12,7 @@ use pgherd_types::{
     ControlData, DataDirectory, HistoryRow, Instant, Lsn, PostgresState, RunningServer, Server,
     StandbyNames, SystemId, Timeline, WalPadding, WallTime,
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The start of WAL in a new cluster.
@@ -214,6 +214,8 @@ pub struct Postgres {
     pub link_busy_until: u64,
     /// Synchronous replication, as a primary.
     pub sync: SyncRep,
+    /// The last position that each standby has acknowledged, which its slot keeps across restarts.
+    pub confirmed: BTreeMap<usize, u64>,
     /// The server hangs until this simulation time.
     pub stalled_until: u64,
     /// Until this simulation time new connections hang, while open sessions commit.

@@ -57,8 +57,6 @@ pub struct Waiting {
 pub struct SyncRep {
     pub senders: Vec<Sender>,
     pub waiting: Vec<Waiting>,
-    /// The last position that each standby has acknowledged, which its slot keeps.
-    pub confirmed: BTreeMap<usize, u64>,
     /// `synchronous_standby_names` as the postmaster and new sessions have read it.
     pub shown: StandbyNames,
     /// `synchronous_standby_names` as the checkpointer has read it. If it is empty, commits do not
@@ -198,7 +196,7 @@ impl Postgres {
         };
         let confirmed = |slot: &str| {
             let standby = names.iter().position(|it| it.slot_name() == slot)?;
-            self.sync.confirmed.get(&standby).copied().map(Lsn)
+            self.confirmed.get(&standby).copied().map(Lsn)
         };
         let slots = self.data.iter().flat_map(|data| &data.slots);
         let seen = slots
@@ -210,7 +208,7 @@ impl Postgres {
                 active_pid,
                 managed: name != USER_SLOT,
                 restart_lsn: confirmed(name)
-                    .filter(|_| active_pid.is_none())
+                    .filter(|_| active_pid.is_none() && !self.in_recovery)
                     .or(self.data.as_ref().map(|data| Lsn(data.wal_end))),
                 ..SeenSlot::default()
             });

@@ -236,7 +236,7 @@ impl World {
         sender.replied_at = now;
         let (standby, peer) = (sender.standby, sender.peer);
         if peer != (Peer::Foreign { uses_slot: false }) {
-            pg.sync.confirmed.insert(standby, end);
+            pg.confirmed.insert(standby, end);
         }
         let released = pg.sync.released_by(connection, &names);
         if peer == Peer::Member {

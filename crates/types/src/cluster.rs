@@ -226,6 +226,14 @@ impl Cluster {
         listed.is_some_and(|it| !it.contains_key(candidate) && it.keys().any(may_be_primary))
     }
 
+    /// The primary that has last published its position, and its timeline. The commit of a major
+    /// upgrade deletes the key, and the leader may then release the lock with a position of the old
+    /// system, but without its identifier.
+    pub fn last_primary(&self) -> Option<&(MemberName, Timeline)> {
+        let is_current = self.initialize == Some(Initialize::Done(self.status.system?));
+        self.status.published_by.as_ref().filter(|_| is_current)
+    }
+
     /// Whether the member reports that it is ineligible, and is below a position that it had
     /// flushed. The position alone proves nothing, because its member key may be older.
     pub fn has_lost_wal(&self, member: &Member) -> bool {

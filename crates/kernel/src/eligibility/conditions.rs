@@ -204,7 +204,7 @@ pub fn before_shutdown(it: &Facts) -> Option<Verdict> {
     let is_final = it.cluster.leader.is_none()
         && view.postgres.when() >= view.history.leaderless_since()
         && !end.is_zero();
-    let is_behind = it.received != Received::Anything
+    let is_behind = status.system == view.system_id()
         && it.settings.standby_cluster.is_none()
         && it.timeline <= Some(status.ended_on?)
         && end < shutdown;
@@ -227,7 +227,7 @@ pub fn old_timeline(it: &Facts) -> Option<Verdict> {
         && it.received != Received::Anything;
     let rows = it.cluster.history.as_ref();
     let recorded = rows.map(|rows| rows.last().map_or(Timeline(1), |row| row.timeline.next()));
-    let published = it.cluster.status.published_by.as_ref().map(|(_, on)| *on);
+    let published = it.cluster.last_primary().map(|(_, on)| *on);
     let latest = recorded.max(published).filter(|_| is_checked)?;
     (ours < Some(latest)).then(|| Verdict::hold(Reason::TimelineBehind { ours, latest }))
 }

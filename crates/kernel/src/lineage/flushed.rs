@@ -24,6 +24,7 @@ type Positions = BTreeMap<MemberName, Position>;
 impl View {
     /// Records what the standbys of this primary have confirmed.
     pub(crate) fn note_confirmations(&mut self, state: &PostgresState) {
+        let active_slots = core::mem::take(&mut self.lineage.confirmations.active_slots);
         let primary = state.running().filter(|it| !it.in_recovery);
         let (Some(primary), Some(control)) = (primary, state.control()) else {
             return;
@@ -34,7 +35,7 @@ impl View {
         let mut confirmations = core::mem::take(&mut self.lineage.confirmations);
         confirmations.observed(control.system_id, (timeline, primary.flushed));
         // A slot shows what its standby confirmed between the last observation and its failure.
-        for (member, slot) in core::mem::take(&mut confirmations.active_slots) {
+        for (member, slot) in active_slots {
             let slot = primary
                 .slots
                 .iter()
@@ -114,6 +115,7 @@ pub(crate) fn known(view: &View, published: &StatusKey) -> Positions {
     let mut positions = published.flushed.clone();
     if let Some((name, timeline)) = &published.published_by
         && *name != view.me.name
+        && published.system.is_some()
     {
         let lsn = complete_records_end(published.optime);
         raise(&mut positions, name.clone(), (*timeline, lsn));

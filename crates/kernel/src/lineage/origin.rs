@@ -57,7 +57,7 @@ pub fn is_unverified_primary(view: &View) -> bool {
 /// that, because a primary may fail before it has written its row.
 pub fn rival(view: &View, cluster: &Cluster) -> Option<(MemberName, Timeline)> {
     let ours = view.control().filter(|it| it.was_primary)?.wal_timeline();
-    let (primary, theirs) = cluster.status.published_by.as_ref()?;
+    let (primary, theirs) = cluster.last_primary()?;
     let is_other = *primary != view.me.name && view.me.former_name.as_ref() != Some(primary);
     let is_unreserved = ours > *theirs && Some(ours) > cluster.latest_timeline();
     let is_comparable = has_reliable_history(view) && !view.system_id_changed(cluster);

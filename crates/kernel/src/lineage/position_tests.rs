@@ -164,6 +164,27 @@ fn a_primary_that_pgherd_has_not_promoted_does_not_replace_another() {
 }
 
 #[test]
+fn a_hint_names_the_best_candidate_only_if_it_is_known_to_respond() {
+    let (view, _) = replica()
+        .unlocked()
+        .with_member("c", |doc| doc.xlog_location = Some(Lsn(2000)))
+        .with_member("a", |doc| doc.xlog_location = Some(Lsn(1000)))
+        .build();
+    let reason = crate::Reason::ArchiveSuspended;
+    let names = |candidate: &str, failed: Option<&Losses>| {
+        let text = crate::report::troubles::message_about(&view, &"a".into(), &reason, failed);
+        text.to_string()
+            .ends_with(&format!("--candidate {candidate}"))
+    };
+    let mut failed = Losses::default();
+    assert!(names("NAME", None) && names("c", Some(&failed)));
+    failed
+        .members
+        .insert("c".into(), "it is unreachable".into());
+    assert!(names("a", Some(&failed)));
+}
+
+#[test]
 fn wal_is_protected_once_postgresql_and_the_sync_key_both_vouch_for_it() {
     let protected = |names, quorum| {
         let (view, _) = with_standbys(names, quorum, [(4008, 4008), (3000, 3000)]).build();

@@ -98,12 +98,17 @@ impl Node {
 
     /// The text of a reason, as it is logged.
     pub fn message(&self, reason: &Reason) -> Error {
-        self.message_about(&self.view.me.name, reason)
+        self.message_about(&self.view.me.name, reason, None)
     }
 
-    /// The text of a reason that is predicted for a member.
-    pub fn message_about(&self, member: &MemberName, reason: &Reason) -> Error {
-        status::message(&self.view, member, reason)
+    /// The text of a reason that is predicted for a member. No hint names one of the `failed`.
+    pub fn message_about(
+        &self,
+        member: &MemberName,
+        reason: &Reason,
+        failed: Option<&Losses>,
+    ) -> Error {
+        status::message(&self.view, member, reason, failed)
     }
 }
 

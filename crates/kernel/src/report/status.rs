@@ -7,7 +7,7 @@ use crate::state::view::View;
 use crate::{Reason, checkpoint, early, lineage, slots};
 use alloc::borrow::ToOwned;
 use pgherd_types::node_status::ReasonText;
-use pgherd_types::{EarlyReport, Error, MemberName, NodeStatus, Now, Operation};
+use pgherd_types::{EarlyReport, Error, Losses, MemberName, NodeStatus, Now, Operation};
 
 /// Prefix of every status line in maintenance mode. Patroni's tools match it.
 const PAUSE: &str = "PAUSE";
@@ -68,14 +68,19 @@ pub fn of(view: &View, reason: &Reason, now: Now) -> NodeStatus {
         failing_operation: troubles::failing_operation(view, now.mono),
         reason: ReasonText {
             id: reason.id().to_owned(),
-            text: message(view, &view.me.name, reason),
+            text: message(view, &view.me.name, reason, None),
         },
         ..NodeStatus::default()
     }
 }
 
-pub fn message(view: &View, member: &MemberName, reason: &Reason) -> Error {
-    let message = troubles::message_about(view, member, reason);
+pub fn message(
+    view: &View,
+    member: &MemberName,
+    reason: &Reason,
+    failed: Option<&Losses>,
+) -> Error {
+    let message = troubles::message_about(view, member, reason, failed);
     let has_prefix = matches!(
         reason,
         Reason::Paused { .. } | Reason::ReleasedBecauseStopped | Reason::ReleasedBecauseStandby

@@ -8,8 +8,7 @@ use crate::{Reason, View, steps};
 use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
-    Disk, Error, Instant, Member, MemberName, PeerReport, PeerResponse, RunningServer, SlowNetwork,
-    err,
+    Disk, Error, Instant, Losses, MemberName, PeerResponse, RunningServer, SlowNetwork, err,
 };
 
 /// Every member reads every member key. The log and `/patroni` have the full text.
@@ -69,23 +68,31 @@ pub fn failing_operation(view: &View, now: Instant) -> Option<Error> {
     is_retried.then(|| err!("{what} keeps failing", source = cause))
 }
 
-/// The message of a member's reason, in which a hint has the complete command. It names that member
-/// only if no other one is a better candidate.
-pub fn message_about(view: &View, member: &MemberName, reason: &Reason) -> Error {
+/// The message of a member's reason, in which a hint has the complete command for a manual failover.
+/// `failed` is the result of probing all members. Without it, the hint names another member only if
+/// that member has responded in the election.
+pub fn message_about(
+    view: &View,
+    member: &MemberName,
+    reason: &Reason,
+    failed: Option<&Losses>,
+) -> Error {
     let store = &view.me.store;
-    match view.cluster.get() {
-        Some(cluster) => {
-            let responds = |it: &Member| {
-                let is_silent = |report: &PeerReport| {
-                    report.name == it.name && matches!(report.response, PeerResponse::Silent(_))
-                };
-                !view.peers.reports().iter().any(is_silent)
-            };
-            let candidate = cluster.failover_candidate(responds);
-            let candidate = candidate.map_or(member, |it| &it.name);
-            reason.message_with(store, &cluster.failover_command(&view.settings, candidate))
-        }
-        None => reason.message(store),
+    let Some(cluster) = view.cluster.get() else {
+        return reason.message(store);
+    };
+    let responds = |name: &MemberName| match failed {
+        Some(failed) => Some(!failed.members.contains_key(name)),
+        None if name == member => Some(true),
+        None => (view.peers.reports().iter())
+            .find(|report| report.name == *name)
+            .map(|report| !matches!(report.response, PeerResponse::Silent(_))),
+    };
+    let best = cluster.failover_candidate(|it| responds(&it.name) != Some(false));
+    let best = best.map_or(member, |it| &it.name);
+    match responds(best) {
+        Some(true) => reason.message_with(store, &cluster.failover_command(&view.settings, best)),
+        Some(false) | None => reason.message(store),
     }
 }
 
@@ -108,7 +115,7 @@ fn trouble(view: &View, reason: &Reason) -> Option<Error> {
         | Reason::DcsRolledBack { .. }
         | Reason::RestoreWouldLoseCommits
         | Reason::ReplicationLimitReached { .. }
-        | Reason::InitializeIsGarbage => Some(message_about(view, &view.me.name, reason)),
+        | Reason::InitializeIsGarbage => Some(message_about(view, &view.me.name, reason, None)),
         _ => None,
     }
 }

@@ -82,7 +82,7 @@ impl World {
         };
         let is_synchronous = cluster.sync.active_in(self.sync.mode).is_some();
         let mut ended = cluster.history.iter().flatten().map(|row| row.timeline);
-        let published_on = cluster.status.published_by.as_ref().map(|(_, on)| *on);
+        let published_on = cluster.last_primary().map(|(_, on)| *on);
         let is_superseded = Some(timeline) < published_on || ended.any(|it| timeline <= it);
         let missed_shutdown = Some(timeline) <= cluster.status.ended_on
             && end < cluster.status.optime.0
