@@ -39,6 +39,7 @@ use crate::mailbox;
 use crate::metrics::Metrics;
 use crate::peer_client::SharedPeers;
 use crate::progress_record::ProgressRecord;
+use crate::protected_record::ProtectedRecord;
 use crate::request_records::{RecordedRequests, RequestRecords};
 use crate::vote_record::{VoteKeeper, VoteRecord};
 use actix::prelude::*;
@@ -81,6 +82,7 @@ pub struct Coordinator {
     fencing_votes: VoteKeeper,
     dcs_progress: watch::Sender<Option<DcsProgress>>,
     known_cluster: watch::Sender<Option<Arc<KnownCluster>>>,
+    protected: watch::Sender<Option<pgherd_kernel::Protected>>,
     vote_requests: early::VoteRequests,
     dcs_probe: early::DcsProbe,
     waiting: requests::Waiting,
@@ -124,6 +126,8 @@ pub struct CoordinatorParts {
     pub dcs_progress: ProgressRecord,
     /// Persists the DCS in use and the other members.
     pub known_cluster: ClusterRecord,
+    /// Persists how far synchronous standbys have confirmed the WAL.
+    pub protected: ProtectedRecord,
     /// Persists operators' requests across agent restarts.
     pub requests: RequestRecords,
     pub recorded_requests: RecordedRequests,
@@ -142,6 +146,7 @@ impl Coordinator {
             fencing_votes: VoteKeeper::start(parts.fencing_votes, records.fencing_vote.clone()),
             dcs_progress: parts.dcs_progress.keep(records.dcs_progress.clone()),
             known_cluster: parts.known_cluster.keep(records.known_cluster.clone()),
+            protected: parts.protected.keep(records.protected),
             records,
             kernel: parts.kernel,
             scope: parts.scope,
@@ -224,6 +229,9 @@ impl Coordinator {
         if persist.known_cluster != self.records.known_cluster {
             self.known_cluster
                 .send_replace(persist.known_cluster.clone());
+        }
+        if persist.protected != self.records.protected {
+            self.protected.send_replace(persist.protected);
         }
         self.fence.paused(persist.paused);
         self.fence

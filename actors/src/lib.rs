@@ -44,8 +44,9 @@
 //!
 //! `failsafe_record` (failsafe acknowledgements), `vote_record` (the fencing vote),
 //! `progress_record` (how far the DCS has advanced), `cluster_record` (the DCS in use and the other
-//! members), `request_records` (operators' requests) and `last_lease` (the lease after a graceful
-//! shutdown). `background_record` writes those on which no command depends.
+//! members), `protected_record` (the confirmed WAL), `request_records` (operators' requests) and
+//! `last_lease` (the lease after a graceful shutdown). `background_record` writes those on which no
+//! command depends.
 //!
 //! `mailbox` has the functions with which all actors send messages.
 
@@ -78,6 +79,7 @@ pub mod pooler_keeper;
 pub mod postgres_monitor;
 pub mod postgres_operator;
 pub mod progress_record;
+pub mod protected_record;
 pub mod request_records;
 pub mod rotator;
 mod shared;

@@ -42,6 +42,7 @@ use crate::pooler_keeper::{KeeperParts, PoolerKeeper};
 use crate::postgres_monitor::PostgresMonitor;
 use crate::postgres_operator::PostgresOperator;
 use crate::progress_record::ProgressRecord;
+use crate::protected_record::ProtectedRecord;
 use crate::request_records::RequestRecords;
 use crate::rotator::Rotator;
 use crate::slot_manager::SlotManager;
@@ -230,6 +231,7 @@ pub fn start(parts: NodeParts) -> RunningNode {
         let dcs_progress = ProgressRecord::new(state_dir);
         let known_cluster = ClusterRecord::new(state_dir);
         let (progress, dcs_location) = (dcs_progress.read(), parts.dcs.location());
+        let protected = ProtectedRecord::new(state_dir);
         let requests = RequestRecords::new(state_dir, &parts.postgres.options().data_dir);
         let records = Records {
             leader_grant: parts.inherited.leader_grant,
@@ -242,6 +244,7 @@ pub fn start(parts: NodeParts) -> RunningNode {
             failsafe_acks: failsafe_acks.read(),
             known_cluster: known_cluster.read(progress.as_ref(), &dcs_location),
             dcs_progress: progress,
+            protected: protected.read(),
         };
         let startup = Startup {
             me: Me {
@@ -264,6 +267,7 @@ pub fn start(parts: NodeParts) -> RunningNode {
             fencing_votes,
             dcs_progress,
             known_cluster,
+            protected,
             recorded_requests: requests.read(),
             requests,
             scope: parts.scope,

@@ -194,6 +194,10 @@ impl Postgres {
                 .find(|sender| names[sender.standby].slot_name() == slot);
             held.map(|sender| sender.pid)
         };
+        let confirmed = |slot: &str| {
+            let standby = names.iter().position(|it| it.slot_name() == slot)?;
+            self.confirmed.get(&standby).copied().map(Lsn)
+        };
         let slots = self.data.iter().flat_map(|data| &data.slots);
         let seen = slots
             .map(|name| (name, holder(name)))
@@ -203,7 +207,9 @@ impl Postgres {
                 active: active_pid.is_some(),
                 active_pid,
                 managed: name != USER_SLOT,
-                restart_lsn: self.data.as_ref().map(|data| Lsn(data.wal_end)),
+                restart_lsn: confirmed(name)
+                    .filter(|_| active_pid.is_none() && !self.in_recovery)
+                    .or(self.data.as_ref().map(|data| Lsn(data.wal_end))),
                 ..SeenSlot::default()
             });
         seen.chain(

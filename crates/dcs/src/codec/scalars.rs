@@ -16,6 +16,8 @@ const SYSTEM: &str = "pgherd_system_id";
 const ENDED_ON: &str = "pgherd_ended_on";
 const PUBLISHED_BY: &str = "pgherd_published_by";
 const UNFENCED: &str = "pgherd_unfenced";
+const FLUSHED: &str = "pgherd_flushed";
+const ACCEPTED_LOSSES: &str = "pgherd_accepted_losses";
 const PADDING: &str = "pgherd_padding";
 const EARLY_FAILOVERS: &str = "pgherd_early_failovers";
 const ORIGINS: &str = "pgherd_origins";
@@ -80,6 +82,8 @@ pub(super) fn status(value: &[u8], faults: &mut Faults) -> StatusKey {
         published_by: own_field::<(String, u32)>(&document, PUBLISHED_BY)
             .map(|(name, timeline)| (MemberName(name), Timeline(timeline))),
         is_unfenced: own_field(&document, UNFENCED).unwrap_or_default(),
+        flushed: own_field(&document, FLUSHED).unwrap_or_default(),
+        accepted_losses: timelines(&document, ACCEPTED_LOSSES),
         padding: own_field(&document, PADDING).map(|(start, end)| WalPadding { start, end }),
         early_failovers: timelines(&document, EARLY_FAILOVERS),
         consumer_slots: own_field(&document, CONSUMER_SLOTS).unwrap_or_default(),
@@ -183,6 +187,9 @@ pub fn encode_status(status: &StatusKey) -> Vec<u8> {
     if status.is_unfenced {
         document.insert(UNFENCED.into(), true.into());
     }
+    if !status.flushed.is_empty() {
+        document.insert(FLUSHED.into(), serde_json::json!(status.flushed));
+    }
     if let Some(WalPadding { start, end }) = status.padding {
         document.insert(PADDING.into(), serde_json::json!([start, end]));
     }
@@ -200,6 +207,7 @@ pub fn encode_status(status: &StatusKey) -> Vec<u8> {
     }
     for (name, timelines) in [
         (EARLY_FAILOVERS, &status.early_failovers),
+        (ACCEPTED_LOSSES, &status.accepted_losses),
         (ABANDONED_TIMELINES, &status.abandoned_timelines),
     ] {
         if !timelines.is_empty() {

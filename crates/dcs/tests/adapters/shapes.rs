@@ -46,6 +46,8 @@ const STATUS: DcsWrite = DcsWrite::Status(StatusKey {
     ended_on: None,
     published_by: None,
     is_unfenced: false,
+    flushed: std::collections::BTreeMap::new(),
+    accepted_losses: Vec::new(),
     padding: None,
     early_failovers: Vec::new(),
     abandoned_timelines: Vec::new(),

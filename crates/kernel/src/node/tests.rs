@@ -69,6 +69,7 @@ fn a_new_node_persists_what_it_was_started_with() {
             failsafe_acks: Some(Default::default()),
             dcs_progress: None,
             known_cluster: None,
+            protected: None,
         };
         let startup = Startup {
             records: records.clone(),

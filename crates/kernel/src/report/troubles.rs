@@ -8,7 +8,8 @@ use crate::{Reason, View, steps};
 use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
-    Disk, Error, FailoverKey, Instant, MemberName, RunningServer, SlowNetwork, err,
+    Disk, Error, FailoverKey, Instant, Losses, MemberName, PeerResponse, RunningServer,
+    SlowNetwork, err,
 };
 
 /// Every member reads every member key. The log and `/patroni` have the full text.
@@ -68,18 +69,38 @@ pub fn failing_operation(view: &View, now: Instant) -> Option<Error> {
     is_retried.then(|| err!("{what} keeps failing", source = cause))
 }
 
-/// The message of a member's reason, in which a hint has the complete command.
-pub fn message_about(view: &View, member: &MemberName, reason: &Reason) -> Error {
+/// The message of a member's reason, in which a hint has the complete command for a manual failover.
+/// `failed` is the result of probing all members. Without it, the hint names another member only if
+/// that member has responded in the election.
+pub fn message_about(
+    view: &View,
+    member: &MemberName,
+    reason: &Reason,
+    failed: Option<&Losses>,
+) -> Error {
     let store = &view.me.store;
-    let command = match view.cluster.get() {
-        // The member keys may not show the cause yet.
-        _ if matches!(reason, Reason::PrimaryMayBeRunning { .. }) => {
-            FailoverKey::command(member, true)
-        }
-        Some(cluster) => cluster.failover_command(&view.settings, member),
-        None => return reason.message(store),
+    let Some(cluster) = view.cluster.get() else {
+        return reason.message(store);
     };
-    reason.message_with(store, &command)
+    let responds = |name: &MemberName| match failed {
+        Some(failed) => Some(!failed.members.contains_key(name)),
+        None if name == member => Some(true),
+        None => (view.peers.reports().iter())
+            .find(|report| report.name == *name)
+            .map(|report| !matches!(report.response, PeerResponse::Silent(_))),
+    };
+    let best = cluster.failover_candidate(|it| responds(&it.name) != Some(false));
+    let best = best.map_or(member, |it| &it.name);
+    match (responds(best), reason) {
+        // The member keys may not show this cause yet, and the election has probed no member.
+        (_, Reason::PrimaryMayBeRunning { .. }) => {
+            reason.message_with(store, &FailoverKey::command(best, true))
+        }
+        (Some(true), _) => {
+            reason.message_with(store, &cluster.failover_command(&view.settings, best))
+        }
+        (Some(false) | None, _) => reason.message(store),
+    }
 }
 
 /// The reasons that `pgherd list` shows to the operator.
@@ -96,11 +117,13 @@ fn trouble(view: &View, reason: &Reason) -> Option<Error> {
         | Reason::DatabaseMissing
         | Reason::WalRemoved { .. }
         | Reason::WalLost { .. }
+        | Reason::BehindShutdown { .. }
+        | Reason::ForeignTimeline { .. }
         | Reason::DcsRolledBack { .. }
         | Reason::PrimaryMayBeRunning { .. }
         | Reason::RestoreWouldLoseCommits
         | Reason::ReplicationLimitReached { .. }
-        | Reason::InitializeIsGarbage => Some(message_about(view, &view.me.name, reason)),
+        | Reason::InitializeIsGarbage => Some(message_about(view, &view.me.name, reason, None)),
         _ => None,
     }
 }

@@ -8,7 +8,7 @@
 use crate::checkers::exemptions::Exemption;
 use crate::world::World;
 use pgherd_types::{SyncKey, SyncMode, SyncName, SyncSeen, Timeline};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
 pub struct QuorumGuarantee {
@@ -20,6 +20,8 @@ pub struct QuorumGuarantee {
     pub key: SyncSeen,
     /// The `sync` key has been rolled back, and no member has written it since.
     pub key_is_restored: bool,
+    /// The timelines whose covered WAL a promotion has lost, or may have lost to a restored disk.
+    pub truncated: BTreeSet<Timeline>,
     /// S5 has to be checked again.
     changed: bool,
 }
@@ -189,15 +191,34 @@ impl World {
         self.checks.guarantee.covered.iter().find_map(lacks)
     }
 
-    /// A disk was restored, and nothing shows node `n` that it lacks commits.
-    fn restore_is_undetectable(&self, n: usize) -> bool {
-        self.nodes.iter().any(|it| it.lost_by_restore.is_some())
+    /// Node `n` has lost commits to a snapshot that is newer than its last published position.
+    pub(super) fn has_hidden_restore(&self, n: usize) -> bool {
+        self.nodes[n].lost_by_restore.is_some()
+            && self.uncovered(n).is_some()
             && !self.lacks_published_wal(n)
-            && !self.reachable_member_is_ahead_of(n)
+    }
+
+    /// A disk was restored, and nothing shows node `n` that it lacks commits. Only a former primary
+    /// can tell that from a member with more WAL, because one synchronous standby may lag another.
+    fn restore_is_undetectable(&self, n: usize) -> bool {
+        let was_standby = |m: &usize| {
+            let lost = self.nodes[*m].lost_by_restore.as_ref();
+            lost.is_some_and(|it| it.standby_signal)
+        };
+        let mut hidden = (0..self.nodes.len()).filter(|m| self.has_hidden_restore(*m));
+        !self.lacks_published_wal(n)
+            && hidden.any(|m| was_standby(&m) || !self.reachable_member_is_ahead_of(n))
     }
 
     /// S3: a new primary has every commit that the guarantee covers.
     pub fn check_quorum_guarantee(&mut self, n: usize) {
+        let restored = self
+            .nodes
+            .iter()
+            .filter_map(|it| it.lost_by_restore.as_ref());
+        let truncated = restored.map(|it| it.timeline);
+        let truncated = Vec::from_iter(truncated.chain(self.uncovered(n).map(|it| it.0)));
+        self.checks.guarantee.truncated.extend(truncated);
         if !self.checks.guarantee.holds {
             if self.uncovered(n).is_some() {
                 self.note_exemption(Exemption::GuaranteeSuspended);
@@ -248,7 +269,7 @@ impl World {
         if self.checks.guarantee.key_is_restored {
             return self.note_exemption(Exemption::RestoredSyncKey);
         }
-        if self.nodes.iter().any(|it| it.lost_by_restore.is_some()) {
+        if (0..self.nodes.len()).any(|n| self.has_hidden_restore(n)) {
             self.note_exemption(Exemption::RestoredVoter);
         }
         let Some(key) = self.etcd.cluster.sync.active() else {
