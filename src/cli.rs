@@ -8,7 +8,8 @@
 //! - Inspection: `list` (also `topology`), `status`, `explain`, `events`, `history`, `dsn`, `query`,
 //!   `password`, `tls` and `version`.
 //! - Members and roles: `switchover` (also `failover`), `restart`, `reload`, `reinit`, `flush`,
-//!   `pause` (also `resume`), `standby_cluster` (`demote-cluster` and `promote-cluster`) and `remove`.
+//!   `pause` (also `resume`), `standby_cluster` (`demote-cluster` and `promote-cluster`), `remove`
+//!   and `continue_without_standby`.
 //! - Dynamic configuration: `show_config`, `edit_config` and `config_history`.
 //! - Cluster operations, which share `cluster_operation`: `rolling_restart`, `upgrade`, `restore`,
 //!   `member` and `rotate`.
@@ -35,6 +36,7 @@ pub mod config_change;
 pub mod config_file;
 pub mod config_history;
 pub mod console;
+pub mod continue_without_standby;
 pub mod dcs_url;
 pub mod demo;
 pub mod diagnosed_members;

@@ -215,6 +215,10 @@ impl Coordinator {
         if persist.dcs_progress != self.records.dcs_progress {
             self.dcs_progress.send_replace(persist.dcs_progress.clone());
         }
+        if persist.continues_without_standby != self.records.continues_without_standby {
+            self.lasting
+                .waiver_changed(persist.continues_without_standby);
+        }
         self.fence.paused(persist.paused);
         self.fence
             .unmanaged(persist.unmanaged == Some(Unmanaged::Ever));

@@ -1,5 +1,5 @@
-//! Records the requests of operators that outlive the agent: a reinitialization, and a scheduled
-//! restart.
+//! Records the requests of operators that outlive the agent: a reinitialization, a scheduled
+//! restart, and the waiver of strict mode.
 
 use parking_lot::Mutex;
 use pgherd_process::task::spawn_blocking;
@@ -18,6 +18,7 @@ use std::time::Duration;
 pub struct RequestRecords {
     reinitialization: Record,
     scheduled_restart: Record,
+    without_standby: Record,
     data_dir: PathBuf,
 }
 
@@ -33,6 +34,7 @@ impl RequestRecords {
         Self {
             reinitialization: Record::new(state_dir.join(names::REINITIALIZATION)),
             scheduled_restart: Record::new(state_dir.join(names::SCHEDULED_RESTART)),
+            without_standby: Record::new(state_dir.join(names::WITHOUT_STANDBY)),
             data_dir: data_dir.to_owned(),
         }
     }
@@ -42,6 +44,18 @@ impl RequestRecords {
             reinitialization: self.read_reinitialization(),
             scheduled_restart: self.scheduled_restart.read().and_then(decode_restart),
         }
+    }
+
+    /// Whether the previous agent has recorded a waiver of strict mode for this data directory.
+    pub fn continues_without_standby(&self) -> bool {
+        (self.without_standby.read()).is_some_and(|it| it["data"] == identity(&self.data_dir))
+    }
+
+    /// Nothing waits for the disk: without the record, the next agent only blocks commits again.
+    pub fn save_continues_without_standby(&self, continues: bool) {
+        let data_dir = self.data_dir.clone();
+        let content = move || continues.then(|| json!({"data": identity(&data_dir)}));
+        drop(self.without_standby.save(content));
     }
 
     /// A request applies only to the data directory for which it was made.

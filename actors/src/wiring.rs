@@ -232,6 +232,7 @@ pub fn start(parts: NodeParts) -> RunningNode {
             leader_grant: parts.inherited.leader_grant,
             paused: parts.inherited.paused,
             unmanaged: parts.inherited.unmanaged,
+            continues_without_standby: requests.continues_without_standby(),
             fencing_vote: match parts.me.early_failover {
                 true => fencing_votes.read(),
                 false => RecordedVote::Nothing, // the vote could be neither used nor withdrawn

@@ -32,6 +32,8 @@ pub enum ClientCommand {
     /// Perform a manual failover to a replica, even if the cluster has no leader. This can lose
     /// data.
     Failover(ClusterArguments<switchover::FailoverArguments>),
+    /// Let commits that wait in strict mode continue until a standby is back. This can lose data.
+    ContinueWithoutStandby(ClusterArguments<super::continue_without_standby::ContinueArguments>),
     /// Restart PostgreSQL on cluster members, one at a time and the leader last.
     Restart(ClusterArguments<restart::RestartArguments>),
     /// Upgrade the cluster to another major version of PostgreSQL.
@@ -97,6 +99,7 @@ impl ClientCommand {
             Self::Topology(arguments) => &arguments.connection,
             Self::Switchover(arguments) => &arguments.connection,
             Self::Failover(arguments) => &arguments.connection,
+            Self::ContinueWithoutStandby(arguments) => &arguments.connection,
             Self::Restart(arguments) => &arguments.connection,
             Self::Upgrade(arguments) => &arguments.connection,
             Self::Backup(arguments) => return arguments.connection(),
@@ -161,6 +164,9 @@ impl ClientCommand {
             Self::Topology(arguments) => list::topology(session, &arguments.own).await,
             Self::Switchover(arguments) => switchover::switchover(session, &arguments.own).await,
             Self::Failover(arguments) => switchover::failover(session, &arguments.own).await,
+            Self::ContinueWithoutStandby(arguments) => {
+                super::continue_without_standby::run(session, &arguments.own).await
+            }
             Self::Restart(arguments) => restart::restart(session, &arguments.own).await,
             Self::Upgrade(arguments) => super::upgrade::upgrade(session, &arguments.own).await,
             Self::Backup(arguments) => super::backup::backup(session, arguments).await,

@@ -18,6 +18,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         &[
             "switchover",
             "failover",
+            "continue-without-standby",
             "promote-cluster",
             "demote-cluster",
         ],

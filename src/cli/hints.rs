@@ -5,7 +5,8 @@
 //! commands add it to the agent's responses.
 
 /// `init` and `run` are absent because their `-c` takes only a file.
-const COMMANDS: &str = "backup,check,config-history,demote-cluster,doctor,dsn,edit-config,events,\
+const COMMANDS: &str = "backup,check,config-history,continue-without-standby,demote-cluster,\
+    doctor,dsn,edit-config,events,\
     explain,failover,flush,history,join-token,list,member drain,member remove,member undrain,pause,\
     promote-cluster,reinit,reload,restart,restore,resume,rotate,show-config,status,store,switchover,\
     tls,upgrade";

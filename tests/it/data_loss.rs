@@ -1,5 +1,6 @@
 //! Failures that must not lose an acknowledged commit.
 
+mod busy_checkpointer;
 mod deposed_primary;
 mod foreign_receiver;
 mod partial_archive;
@@ -8,3 +9,4 @@ mod restored_snapshot;
 mod unknown_timeline;
 mod unreplicated_commits;
 mod wiped_member;
+mod without_standby;

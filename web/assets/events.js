@@ -35,6 +35,7 @@ const SENTENCES = {
   "member.state": (d) => `${d.member} changed from ${d.from} to ${d.to}`,
   "member.address_shared": (d) => `${listed(d.members)} have the same address, ${d.address}: correct connect_address`,
   "sync.changed": syncSentence,
+  "sync.waived": (d, me) => `Commits on ${me} continue without a synchronous standby, despite strict mode`,
   "config.changed": (d) => d.usable ? `The dynamic configuration changed: ${listed(d.keys)}`
     : `The dynamic configuration in ${DCS} is not valid; the last valid one stays in use`,
   "config.recorded": (d) => `${d.author} wrote version ${d.version} of the dynamic configuration`,

@@ -8,6 +8,7 @@ mod failover;
 mod moment;
 mod node_requests;
 mod strict_json;
+mod without_standby;
 
 use crate::auth::{Caller, Denied, Members, SharedAccess};
 use crate::config::{Secrets, unmasked};
@@ -84,6 +85,8 @@ pub enum Operation {
     Reinitialize,
     /// `DELETE /reinitialize`.
     CancelReinitialization,
+    /// `POST /continue-without-standby`.
+    ContinueWithoutStandby,
     /// `POST` to the endpoint of a cluster operation.
     Cluster(OperationKind),
     /// `DELETE /rolling-restart`.
@@ -119,6 +122,7 @@ impl Operation {
             Self::CancelRestart => "cancel restart",
             Self::Reinitialize => "reinitialize",
             Self::CancelReinitialization => "cancel reinitialization",
+            Self::ContinueWithoutStandby => "continue without standby",
             Self::Cluster(kind) => cluster_operation::endpoint(kind).name,
             Self::AbortRollingRestart => "abort rolling restart",
             Self::Backup => "backup",
@@ -177,6 +181,11 @@ const ROUTES: &[(&str, &str, Operation)] = &[
     ("DELETE", "restart", Operation::CancelRestart),
     ("POST", "reinitialize", Operation::Reinitialize),
     ("DELETE", "reinitialize", Operation::CancelReinitialization),
+    (
+        "POST",
+        "continue-without-standby",
+        Operation::ContinueWithoutStandby,
+    ),
     ("DELETE", "rolling-restart", Operation::AbortRollingRestart),
     ("POST", "backup", Operation::Backup),
     ("POST", "reload", Operation::Reload),
@@ -460,6 +469,7 @@ async fn execute(
                 NodeRequest::ScheduleRestart(_)
                 | NodeRequest::CancelRestart
                 | NodeRequest::Reinitialize { .. }
+                | NodeRequest::ContinueWithoutStandby
                 | NodeRequest::CancelReinitialization => Duration::ZERO,
             };
             ask_node(request, timeout + RESTART_TIMEOUT, state)
@@ -479,6 +489,10 @@ async fn execute(
             ask_node(NodeRequest::CancelReinitialization, REQUEST_TIMEOUT, state)
                 .await
                 .map(node_requests::cancel_reinitialization_response)
+        }
+        Operation::ContinueWithoutStandby => {
+            let result = ask_node(NodeRequest::ContinueWithoutStandby, REQUEST_TIMEOUT, state);
+            Ok(without_standby::response(result.await?, &state.status).await)
         }
         Operation::Reload => {
             ask(requests, |r| &r.reload, ReloadRequested, REQUEST_TIMEOUT).await?;

@@ -76,6 +76,19 @@ impl LastingRequests {
         Some(self.records.save_reinitialization(&canceled))
     }
 
+    /// The waiver of strict mode has begun or ended.
+    pub(super) fn waiver_changed(&self, is_granted: bool) {
+        match is_granted {
+            true => log_warning!(
+                "commits continue without a synchronous standby at an operator's request, and are \
+                 lost if this primary is lost",
+                hint = "start a standby, which restores strict mode"
+            ),
+            false => log::info!("the request to continue without a synchronous standby has ended"),
+        }
+        self.records.save_continues_without_standby(is_granted);
+    }
+
     /// Called before the kernel learns that its operation has finished.
     pub(super) fn operation_finished(&mut self, kernel: &Node, end: &OperationEnd) {
         if matches!(self.stage, Stage::Submitted | Stage::Aborting)

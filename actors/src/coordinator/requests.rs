@@ -207,6 +207,10 @@ impl Coordinator {
                 });
                 RESTART_GRACE
             }
+            NodeRequest::ContinueWithoutStandby => {
+                let _ = responder.send(NodeRequestResult::Done);
+                RESTART_GRACE
+            }
             NodeRequest::CancelReinitialization => {
                 let Some(recorded) = self.lasting.abort_reinitialization() else {
                     let _ = responder.send(NodeRequestResult::NothingScheduled);
@@ -240,6 +244,7 @@ fn describe(request: &NodeRequest) -> String {
         NodeRequest::Reinitialize {
             from_leader: false, ..
         } => "reinitialization requested".to_owned(),
+        NodeRequest::ContinueWithoutStandby => "continuing without a standby requested".to_owned(),
         NodeRequest::CancelReinitialization => "abort of the reinitialization requested".to_owned(),
     }
 }

@@ -14,6 +14,7 @@ use crate::decide::decide;
 use crate::state::dcs_rollback::DcsRollback;
 use crate::state::failsafe::FailsafeMemory;
 use crate::state::view::{Me, View};
+use crate::sync::waiver::Waiver;
 use crate::{Observation, invariants};
 use pgherd_types::{Instant, Now, PoolerSettings, Settings};
 
@@ -51,6 +52,9 @@ impl Node {
         settings.pause |= records.paused;
         let mut view = View::new(me, settings, records.leader_grant, now);
         view.sync.inherits_writes = records.leader_grant.is_some();
+        if records.continues_without_standby {
+            view.sync.waiver = Waiver::Granted;
+        }
         view.unmanaged = records.unmanaged;
         view.dcs_rollback = DcsRollback::new(records.dcs_progress);
         view.poolers.settings = poolers;

@@ -24,6 +24,10 @@
 //! and then clears the parameter. `crates/postgres/src/config_files/sync_names.rs` describes when a
 //! change of the parameter takes effect.
 //!
+//! **The checkpointer's flag.** Commits wait only once the checkpointer has read a non-empty value
+//! ([`pgherd_types::SyncFlag`]). No standby is proven, and no promotion begins, before that is known.
+//! A key that lists standbys of this primary carries the proof across a restart of the agent.
+//!
 //! **Driver contract.** While this node holds the leader lock and PostgreSQL is out of recovery,
 //! the driver repeats these steps:
 //!
@@ -52,7 +56,7 @@
 //!   that `tests/sync_planner.rs` can check every state.
 //! - The planner: `view`, `ready`, `eligible`, `sites`, `voters`, `plan`, `promotion`.
 //! - Its driver in the kernel: `duty`, `observed`, `memory`, `admission`, `timeline_proof`.
-//! - Unresponsive and slow standbys: `progress`, `silence`, `grace`.
+//! - Unresponsive and slow standbys: `progress`, `silence`, `grace`, `waiver`.
 //! - The identity of a connection: `identity`, `verification`.
 //! - Leader changes: `race`, `fencing_vote`.
 
@@ -80,6 +84,7 @@ mod timeline_proof;
 pub(crate) mod verification;
 mod view;
 pub(crate) mod voters;
+pub(crate) mod waiver;
 
 pub use eligible::{Eligible, eligible};
 pub use fencing_vote::{FencingVote, Tally, key_of_new_leader, tally};

@@ -12,7 +12,8 @@
 //!   `write_check`.
 //! - Standby: `recovery_section`, `recovery_drift`, `recovery_target`, `restore_command`,
 //!   `check_link`, `hot_standby`, `tcp_timeouts`.
-//! - Synchronous replication: `sync_names`, `first_commits`, `commit_release`, `waited_slots`.
+//! - Synchronous replication: `sync_names`, `sync_flag`, `first_commits`, `commit_release`,
+//!   `waited_slots`.
 //! - Authentication and TLS: `access_files`, `hosts_file`, `certificate`, `passfile`, `tool_login`.
 //! - Copies to fall back on: `cache_file`, `config_backup`, `settings_that_worked`.
 
@@ -43,6 +44,7 @@ pub mod restore_command;
 pub(crate) mod settings_that_worked;
 pub mod settings_trial;
 pub(crate) mod shutdown_timeout;
+pub(crate) mod sync_flag;
 pub(crate) mod sync_names;
 pub(crate) mod tcp_timeouts;
 pub mod tool_login;
@@ -65,6 +67,7 @@ use crate::settings::access_file::AccessFile;
 use crate::settings::controlled::wal_keep_segments;
 use crate::settings::server_config::{ServerConfig, is_recovery_parameter};
 use pgherd_dynamic_config::RoleClass;
+use pgherd_types::sync::PLACEHOLDER;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -167,6 +170,10 @@ fn write_files(
         render(&all)
     );
     let mut changed = paths.write_if_changed(server, &paths.main(), &text)?;
+    if dir == server.options.data_dir {
+        let names = all.get(STANDBY_NAMES).map_or("", String::as_str);
+        server.standby_names.configured(names);
+    }
     changed |= auto_conf::apply_archive_suspension(server, dir)?;
     let replaced = access_files::write(server, &paths, config)?;
     changed |= !replaced.is_empty();
@@ -220,6 +227,12 @@ pub(crate) fn parameters(
     // Read under the file lock, so that an older value never overwrites a newer one.
     if let Some(names) = server.standby_names.set_by_agent() {
         all.insert(STANDBY_NAMES.to_owned(), names);
+    } else if config.requires_standby && server.role_class(dir, recovery) == RoleClass::Replica {
+        // The checkpointer sets its flag now, so that a promotion need not wait for it.
+        let names = all.entry(STANDBY_NAMES.to_owned()).or_default();
+        if names.is_empty() {
+            PLACEHOLDER.clone_into(names);
+        }
     }
     if server
         .config_writers

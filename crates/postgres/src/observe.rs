@@ -48,6 +48,7 @@ use crate::conditions::{
 };
 use crate::config_files::hot_standby;
 use crate::config_files::settings_that_worked::SettingsSaver;
+use crate::config_files::sync_flag;
 use crate::data_dir::contents::observe_data_directory_with;
 use crate::data_dir::outside::PathSaver;
 use crate::data_dir::wal::{timeline_files, wal_end};
@@ -383,6 +384,8 @@ impl Observer {
         running.slots_gone = server
             .managed_slots
             .missing_in(running.slots.iter().map(|slot| slot.name.as_str()));
+        running.sync.flag =
+            sync_flag::observe(server, &session, at_start, &running.sync.names).await;
         self.complete_sync(&mut running, &row, at_start);
         lost_standbys::disconnect(server, &running.walsenders).await;
         running.sync.local_commits = local_commits::of_running(&session).await?;

@@ -19,6 +19,7 @@ pub use pid_fd::{PidFd, unwatchable_reason};
 pub use priority::{lower_group_priority, lower_thread_priority};
 pub use sockets::{may_have_peer, unacknowledged_for};
 pub use status::{
-    Stat, age, arguments, descendants, parent, sleep_number, start_ticks, waits_for_events,
+    Stat, age, arguments, descendants, has_pending_sighup, parent, sleep_number, start_ticks,
+    waits_for_events, waits_for_process,
 };
 pub use work::{WorkMeter, WorkTimer, bytes_read_by_thread, written_bytes};

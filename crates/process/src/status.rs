@@ -53,6 +53,13 @@ pub fn sleep_number(pid: i32) -> Option<u64> {
     switches.filter(|_| sleeps)
 }
 
+/// Whether SIGHUP was sent to the process, and has not been delivered yet.
+pub fn has_pending_sighup(pid: i32) -> bool {
+    let status = proc_files::read_text(format!("/proc/{pid}/status")).unwrap_or_default();
+    let mut masks = status.lines().filter_map(|it| it.strip_prefix("ShdPnd:"));
+    masks.any(|mask| u64::from_str_radix(mask.trim(), 16).is_ok_and(|mask| mask & 1 != 0))
+}
+
 /// How long a live process has been running.
 pub fn age(pid: i32) -> Option<Duration> {
     let started = Duration::from_millis(start_ticks(pid)? * 1000 / TICKS_PER_SECOND);
@@ -107,6 +114,14 @@ impl Stat {
 pub fn waits_for_events(pid: i32) -> bool {
     let function = proc_files::read_text(format!("/proc/{pid}/wchan"));
     function.is_some_and(|it| it.starts_with("ep_poll") || it.starts_with("do_epoll_wait"))
+}
+
+/// Whether the process waits for a semaphore, a lock or a child. False if Linux does not show that.
+pub fn waits_for_process(pid: i32) -> bool {
+    let function = proc_files::read_text(format!("/proc/{pid}/wchan")).unwrap_or_default();
+    ["futex", "do_wait", "do_semtimedop"]
+        .iter()
+        .any(|name| function.contains(name))
 }
 
 #[cfg(test)]

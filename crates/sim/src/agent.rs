@@ -112,6 +112,7 @@ impl World {
             records: Records {
                 leader_grant: node.recorded,
                 paused: node.recorded_pause,
+                continues_without_standby: node.recorded_waiver,
                 unmanaged: node.recorded_unmanaged.then_some(Unmanaged::Ever),
                 fencing_vote: node.recorded_fencing_vote.clone(),
                 failsafe_acks: node.recorded_failsafe_acks.clone(),
@@ -204,6 +205,7 @@ impl World {
         let node = &mut self.nodes[n];
         node.recorded = records.leader_grant;
         node.recorded_pause = records.paused;
+        node.recorded_waiver = records.continues_without_standby;
         node.recorded_unmanaged = records.unmanaged.is_some();
         node.recorded_fencing_vote = records.fencing_vote;
         node.recorded_failsafe_acks = records.failsafe_acks;
@@ -546,6 +548,7 @@ impl World {
                 let (names, pg) = (self.names(), &self.nodes[n].pg);
                 (running.walsenders, running.sync) = pg.seen_sync(&names, self.now);
                 running.slots = pg.seen_slots(&names);
+                running.sync.flag = self.seen_sync_flag(n);
                 self.report_blocked_standbys(running);
             }
         }

@@ -120,6 +120,10 @@ pub enum Fault {
     LoginRefused,
     /// An operator permanently changes the configuration of synchronous replication.
     SyncSettings,
+    /// The checkpointer does not reload the configuration (scenarios and dedicated runs only).
+    FastCheckpoint,
+    /// An operator runs `pgherd continue-without-standby` (scenarios and dedicated runs only).
+    ContinueWithoutStandby,
     /// An operator deletes the `sync` key.
     SyncKeyRemoved,
     /// An operator writes an invalid value to the `sync` key.
@@ -321,6 +325,7 @@ impl Fault {
             .chain(DISKS)
             .chain(new_connections::ALL)
             .chain([Self::BatchJob])
+            .chain([Self::FastCheckpoint, Self::ContinueWithoutStandby])
             .chain(BLOCKED_REPLAY)
             .chain(NOT_SERVING)
             .chain([Self::SlotsConfigured, Self::BaseBackup, Self::FirstAgents])
@@ -663,6 +668,8 @@ impl World {
                 self.push(over, end);
             }
             Fault::SyncSettings => self.change_sync_settings(),
+            Fault::FastCheckpoint => self.nodes[n].pg.sync.checkpoint_until = over,
+            Fault::ContinueWithoutStandby => return self.request_waiver(n),
             Fault::SyncKeyRemoved | Fault::SyncKeyGarbage => {
                 return self.tamper_with_sync_key(fault);
             }

@@ -12,7 +12,7 @@
 //! - Faults: `faults`, `hangs`, `disks`, `disk_restore`, `dcs_rollback`, `foreign_receiver`,
 //!   `pod_deletion`.
 //! - Dedicated runs: `operations`, `disturbances`, `outages`, `slow_primary`, `slow_links`,
-//!   `sites`, `challenges`, `new_connections`.
+//!   `sites`, `challenges`, `checkpointer`, `new_connections`.
 //! - Verification: `checkers`, `mutants`, `digest`.
 //! - Drivers: `explore`, `scenario_file`.
 
@@ -21,6 +21,7 @@ pub mod archive;
 pub mod base_backup;
 pub mod challenges;
 pub mod checkers;
+pub mod checkpointer;
 pub mod client;
 pub mod configuration;
 pub mod consumers;

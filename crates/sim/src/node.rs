@@ -197,6 +197,8 @@ pub struct Node {
     pub recorded: Option<LeaseGrant>,
     /// State file: maintenance mode is enabled.
     pub recorded_pause: bool,
+    /// The record of `pgherd continue-without-standby`.
+    pub recorded_waiver: bool,
     /// State file: no agent has ever managed this server.
     pub recorded_unmanaged: bool,
     /// State file: the failsafe acknowledgements given since the last boot.
@@ -317,6 +319,7 @@ impl Node {
             pg: Postgres::default(),
             recorded: None,
             recorded_pause: false,
+            recorded_waiver: false,
             recorded_unmanaged: false,
             recorded_failsafe_acks: None,
             recorded_dcs_progress: None,

@@ -95,6 +95,14 @@ impl World {
         self.request(n, NodeRequest::Restart(RestartRequest::default()))
     }
 
+    pub fn request_waiver(&mut self, n: usize) -> bool {
+        let is_accepted = self.request(n, NodeRequest::ContinueWithoutStandby);
+        if is_accepted {
+            self.checks.guarantee.waived_on = Some(n);
+        }
+        is_accepted
+    }
+
     pub fn request_reinitialize(&mut self, n: usize) -> bool {
         let from_leader = self.rng.permille(500);
         let force = self.rng.permille(500);

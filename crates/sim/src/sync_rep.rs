@@ -4,7 +4,7 @@
 use crate::configuration::USER_SLOT;
 use crate::postgres::{Data, Postgres};
 use pgherd_types::postgres::{SeenSlot, WalSender};
-use pgherd_types::{Lsn, MemberName, StandbyNames, SyncKind, SyncName, SyncReport};
+use pgherd_types::{Lsn, MemberName, StandbyNames, SyncFlag, SyncKind, SyncName, SyncReport};
 use std::collections::BTreeMap;
 
 /// `wal_receiver_status_interval`.
@@ -62,6 +62,10 @@ pub struct SyncRep {
     /// `synchronous_standby_names` as the checkpointer has read it. If it is empty, commits do not
     /// wait.
     pub in_force: StandbyNames,
+    /// A fast checkpoint, during which the checkpointer does not reload, ends at this time.
+    pub checkpoint_until: u64,
+    /// The agent that has last seen the checkpointer at rest with a non-empty value.
+    pub flag_proven_by: Option<u32>,
     /// The highest position that a diverged standby has acknowledged. No commit below it waits.
     pub falsely_released: u64,
 }
@@ -169,6 +173,7 @@ impl Postgres {
         };
         let report = SyncReport {
             names: self.sync.shown.to_string(),
+            flag: SyncFlag::Proven,
             managed: self.data.as_ref().is_some_and(|data| data.names.is_some()),
             user_names: String::new(),
             commit: "on".to_owned(),

@@ -197,9 +197,13 @@ impl World {
     /// must wait for standbys.
     pub fn commit(&mut self, n: usize, end: u64) {
         let now = self.now;
-        let pg = &mut self.nodes[n].pg;
+        let pg = &self.nodes[n].pg;
         let record = pg.data.as_ref().map(|data| (data.timeline, end));
         self.checks.commit_records.extend(record);
+        if pg.sync.in_force.is_none() {
+            self.check_commit_may_skip_wait(n);
+        }
+        let pg = &mut self.nodes[n].pg;
         if pg.sync.in_force.is_none() || end <= pg.sync.falsely_released {
             return self.acknowledge(n, end);
         }
@@ -304,6 +308,10 @@ impl World {
             .and_then(|data| data.names.clone())
             .unwrap_or_default();
         match who {
+            None if pg.sync.checkpoint_until > self.now => {
+                let (at, pid) = (pg.sync.checkpoint_until, pg.pid);
+                self.push(at, Ev::NamesRead { n, pid, who });
+            }
             None => {
                 let is_empty = names.is_none();
                 pg.sync.in_force = names;
@@ -328,8 +336,11 @@ impl World {
             .as_ref()
             .and_then(|data| data.names.clone())
             .unwrap_or_default();
+        // A change waits for a checkpoint only if commits must begin to wait.
+        let may_lag =
+            pg.sync.checkpoint_until > self.now && (names.is_none() || !pg.sync.in_force.is_none());
         pg.sync.shown == names
-            && pg.sync.in_force == names
+            && (pg.sync.in_force == names || may_lag)
             && pg.sync.senders.iter().all(|it| it.names == names)
     }
 }

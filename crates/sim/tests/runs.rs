@@ -125,6 +125,17 @@ fn commits_wait_for_a_slow_standby_unless_it_is_hopelessly_far_behind() {
 }
 
 #[test]
+fn no_standby_is_listed_before_the_checkpointer_has_reloaded_and_a_waiver_covers_one_outage() {
+    let summary = explore(1..101, 3, Setup::with_long_checkpoint);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    let expected = [
+        "happened:flag unproven in a checkpoint",
+        "happened:commit with strict mode waived",
+    ];
+    assert_eq!(summary.missing(expected.map(str::to_owned)), [""; 0]);
+}
+
+#[test]
 fn commits_resume_within_ttl_if_the_primarys_link_delivers_no_wal() {
     let summary = explore(1..21, 3, Setup::with_black_hole);
     assert!(summary.failures.is_empty(), "{:#?}", summary.failures);

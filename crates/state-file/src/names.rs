@@ -120,6 +120,8 @@ pub const SERVICE: Pattern = Pattern("service.<purpose>");
 pub const REINITIALIZATION: &str = "reinitialization.json";
 /// Exists while a restart is scheduled.
 pub const SCHEDULED_RESTART: &str = "scheduled_restart.json";
+/// Exists while `pgherd continue-without-standby` applies to this primary.
+pub const WITHOUT_STANDBY: &str = "without_standby";
 
 // Bootstrap and cloning
 

@@ -121,7 +121,7 @@ pub use pooler::{
 };
 pub use postgres::{
     CacheWarmth, ControlData, DataDirectory, PostgresState, Promotion, ReplicationLimits,
-    RunningServer, Server, ServerPhase, StartTrouble, SyncReport, SystemId, WalSender,
+    RunningServer, Server, ServerPhase, StartTrouble, SyncFlag, SyncReport, SystemId, WalSender,
 };
 pub use program::Program;
 pub use progress::{CopyKind, CopyProgress, Progress, StreamedWal};

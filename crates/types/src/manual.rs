@@ -123,6 +123,8 @@ pub enum NodeRequest {
     },
     /// Withdraw the reinitialization, and stop its clone.
     CancelReinitialization,
+    /// In strict mode, let commits continue until a standby is synchronous again.
+    ContinueWithoutStandby,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

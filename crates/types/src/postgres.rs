@@ -140,12 +140,27 @@ pub struct WalSender {
     pub replay_lag_ms: Option<u64>,
 }
 
+/// What is known about the flag in shared memory that makes commits wait. Only the checkpointer
+/// sets the flag, when it reads a non-empty `synchronous_standby_names`.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
+pub enum SyncFlag {
+    /// The flag matched the parameter before the observation began.
+    #[default]
+    Proven,
+    /// The parameter is not empty, but the checkpointer may not have read it.
+    Unproven,
+    /// The parameter is not empty, but the agent's configuration file does not set it, so a reload
+    /// may clear the flag.
+    Unconfigured,
+}
+
 /// The synchronous replication state of a server.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SyncReport {
     /// The value of `synchronous_standby_names` in effect in every server process. While the agent
     /// is changing it, this is the previous value.
     pub names: String,
+    pub flag: SyncFlag,
     /// The value was set by the agent ([`crate::SyncApply::Names`]) rather than by the user.
     pub managed: bool,
     /// The value in the user's configuration.

@@ -80,6 +80,10 @@ impl Settings {
             self.sync.mode
         }
     }
+    /// Whether `synchronous_mode_strict` applies.
+    pub fn is_strict(&self) -> bool {
+        self.sync.strict && self.sync_mode() != SyncMode::Off
+    }
     /// Whether an unresponsive leader may be replaced before its lease expires. Only synchronous
     /// replication can prove that the old leader acknowledges no more commits.
     pub fn allows_early_failover(&self) -> bool {

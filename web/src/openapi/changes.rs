@@ -97,6 +97,14 @@ pub fn described(change: Operation) -> Described {
                 text_response(404, "none is in progress"),
             ],
         ),
+        Operation::ContinueWithoutStandby => changing(
+            "In strict mode, let commits continue until a standby is synchronous again",
+            None,
+            vec![
+                text_response(200, "commits no longer wait for a standby"),
+                text_response(409, "commits are not waiting, or this is not the primary"),
+            ],
+        ),
         Operation::Cluster(kind) => {
             let endpoint = endpoint(kind);
             let (summary, body) = endpoint.post;

@@ -27,6 +27,12 @@ pub fn changes(
     login(last, status, happened);
     if let (Some(before), Some(after)) = (server(last), server(status)) {
         servers(before, after, happened);
+        let is_released = !before.sync.names.is_empty() && after.sync.names.is_empty();
+        let is_strict = last.settings.is_strict() && status.settings.is_strict();
+        if is_released && is_strict && after.sync.managed && !after.in_recovery {
+            let data = json!({"waited_for": before.sync.names});
+            happened.push(Happening::new("sync.waived", data));
+        }
         stream(status, after, phases, happened);
         slots::changes(before, after, happened);
     }

@@ -68,6 +68,10 @@ fn of_replication(observed: &Observed, local_commits: &[LocalCommits]) -> Verdic
         Some(_) if !listed.is_empty() => at_risk(&format!(
             "a quorum standby is unavailable, and may have commits that {listed} lacks"
         )),
+        Some(leader) if settings.sync.strict && leader.commits_alone() => at_risk(
+            "commits continue without a standby despite strict mode, and exist only on the \
+             primary until a standby is synchronous again",
+        ),
         Some(_) if settings.sync.strict => at_risk(
             "no synchronous standby is available; new commits wait, but only the primary is \
              known to have the earlier ones",

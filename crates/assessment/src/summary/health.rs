@@ -12,7 +12,7 @@ use crate::synchronous::awaited;
 use pgherd_api::probe::Probe;
 use pgherd_api::summary::Level::{Critical, Warning};
 use pgherd_api::summary::{Answer, Level, Problem, Verdict};
-use pgherd_types::{Error, Lag, Role, SyncMode, err};
+use pgherd_types::{Error, Lag, Role, err};
 use std::cmp::Reverse;
 
 /// The most severe first.
@@ -216,7 +216,7 @@ fn dcs(observed: &Observed, member: &ObservedMember) -> Option<Problem> {
 fn blocked_commits(observed: &Observed) -> Option<Problem> {
     let leader = (observed.serving_leader()).filter(|_| observed.planned_pause().is_none())?;
     let settings = &observed.status.settings;
-    let is_strict = settings.sync_mode() != SyncMode::Off && settings.sync.strict;
+    let is_strict = settings.is_strict() && !leader.commits_alone();
     let standbys = observed.synchronous_standbys();
     let streams = |member: &&ObservedMember| member.replication_state() == Some("streaming");
     let cause = match leader
@@ -237,6 +237,10 @@ fn blocked_commits(observed: &Observed) -> Option<Problem> {
             leader.diagnostics()
         ),
     };
-    let text = err!("commits are blocked: {cause}", hint = "{hint}");
+    let waiver = match is_strict && leader.key.doc.pgherd.is_some() {
+        true => "; to accept possible data loss instead, run pgherd continue-without-standby",
+        false => "",
+    };
+    let text = err!("commits are blocked: {cause}", hint = "{hint}{waiver}");
     Some(Problem::new("commits_blocked", Critical, text))
 }

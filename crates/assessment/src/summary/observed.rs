@@ -135,6 +135,11 @@ impl<'a> Observed<'a> {
 }
 
 impl<'a> ObservedMember<'a> {
+    /// Whether this leader publishes an empty `synchronous_standby_names`.
+    pub fn commits_alone(&self) -> bool {
+        self.key.doc.sync_names.as_deref() == Some("")
+    }
+
     pub fn name(&self) -> &'a str {
         self.key.name.as_str()
     }

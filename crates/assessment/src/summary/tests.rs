@@ -345,6 +345,22 @@ fn commits_are_said_to_wait_for_a_standby_that_only_the_parameter_lists() {
 }
 
 #[test]
+fn strict_mode_without_a_standby_names_its_override_and_reports_the_risk_afterwards() {
+    let summary = |names: &str| {
+        let mut case = Case::new().synchronous(SyncMode::On, 0, &[]);
+        case.status.settings.sync.strict = true;
+        let leader = case.cluster().members.get_mut(&"pg1".into()).unwrap();
+        (leader.doc.sync_names, leader.doc.pgherd) = (Some(names.into()), Some("2.0.0".into()));
+        case.summary()
+    };
+    let blocked = summary("pg2").problems[0].text.to_string();
+    assert!(blocked.contains("pgherd continue-without-standby"));
+    let waived = summary("");
+    assert_eq!(of(&waived.data_loss), (Warning, Yes));
+    assert!(!ids(&waived).contains(&"commits_blocked"));
+}
+
+#[test]
 fn no_manual_failover_is_recommended_to_a_member_whose_operation_keeps_failing() {
     let recommends = |conditions: Value| {
         let fields = json!({"pgherd": {"conditions": conditions}});

@@ -4,6 +4,7 @@ use crate::early::EarlyMemory;
 use crate::state::dcs_rollback::DcsProgress;
 use crate::state::failsafe::FailsafeAcks;
 use crate::state::view::{Unmanaged, View};
+use crate::sync::waiver::Waiver;
 use pgherd_types::{Instant, LeaseGrant, MemberName, Revision};
 
 /// What the next agent must know. Each [`super::Command`] states which record has to be durable
@@ -15,6 +16,8 @@ pub struct Records {
     /// Maintenance mode is on.
     pub paused: bool,
     pub unmanaged: Option<Unmanaged>,
+    /// An operator has waived strict mode until a standby is synchronous again.
+    pub continues_without_standby: bool,
     pub fencing_vote: RecordedVote,
     /// `None` if the previous agent left no record.
     pub failsafe_acks: Option<FailsafeAcks>,
@@ -27,6 +30,7 @@ impl Records {
             leader_grant: view.leader_grant(),
             paused: view.settings.pause,
             unmanaged: view.unmanaged,
+            continues_without_standby: view.sync.waiver == Waiver::Granted,
             fencing_vote: RecordedVote::of(&view.early),
             failsafe_acks: Some(view.failsafe.acks().clone()),
             dcs_progress: view.dcs_rollback.progress().cloned(),

@@ -65,6 +65,7 @@ fn a_new_node_persists_what_it_was_started_with() {
             leader_grant: Some(grant(now.mono)),
             paused: true,
             unmanaged: None,
+            continues_without_standby: true,
             fencing_vote,
             failsafe_acks: Some(Default::default()),
             dcs_progress: None,

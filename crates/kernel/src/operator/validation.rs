@@ -3,6 +3,7 @@
 use crate::lineage::precedes_restore;
 use crate::state::operator_requests::PendingRequest;
 use crate::state::view::{FinishedOperation, RunningOperation};
+use crate::sync::waiver::{self, Waiver};
 use crate::{View, checkpoint, cluster_operation};
 use alloc::borrow::ToOwned;
 use core::time::Duration;
@@ -66,6 +67,9 @@ pub fn validate(view: &View, request: &NodeRequest, now: Instant) -> Result<(), 
             Err(NodeRequestResult::NothingScheduled)
         }
         NodeRequest::CancelRestart | NodeRequest::CancelReinitialization => Ok(()),
+        NodeRequest::ContinueWithoutStandby => {
+            waiver::validate(view, now).map_err(NodeRequestResult::Failed)
+        }
         NodeRequest::Reinitialize { force, .. } => {
             let leader = view.leader_key().ok_or(NodeRequestResult::NoLeader)?;
             if leader.name == view.me.name || view.leads(now) {
@@ -257,6 +261,8 @@ impl View {
                 self.operator.begin_reinitialization(from_leader, now);
             }
             NodeRequest::CancelReinitialization => self.operator.cancel_reinitialization(now),
+            NodeRequest::ContinueWithoutStandby if self.sync.waiver == Waiver::Granted => {}
+            NodeRequest::ContinueWithoutStandby => self.sync.waiver = Waiver::requested(now),
         }
     }
 

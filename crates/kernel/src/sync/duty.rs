@@ -11,13 +11,13 @@
 //! `loop_wait` (at least 10 s). It also waits for the leader's checkpoint before a shutdown, during
 //! which the last standby cannot be released.
 
-use super::{KeyWrite, SyncStep, admission, before_promotion, next_step};
+use super::{KeyWrite, SyncStep, Waiting, admission, before_promotion, next_step};
 use crate::View;
 use crate::state::requests::REQUEST_RETRY_INTERVAL;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, DcsWrite, Instant, Revision, RunningServer, StandbyNames, SyncApply, SyncKey,
-    SyncMode, SyncName, SyncNames, SyncSeen, SyncWrite,
+    Cluster, DcsWrite, Instant, Revision, RunningServer, StandbyNames, SyncApply, SyncFlag,
+    SyncKey, SyncMode, SyncName, SyncNames, SyncSeen, SyncWrite,
 };
 
 /// How often a primary is polled in a synchronous mode.
@@ -68,8 +68,29 @@ pub fn due(view: &View, now: Instant) -> Option<SyncStep> {
     {
         return Some(SyncStep::ForceWal);
     }
+    let step = with_flag_proven(view, running, step);
     let step = with_member_spelling(view, admission::applied(view, running, step));
     Some(unless_idle(step, cluster, running))
+}
+
+/// Applies the current value again if a step relies on a flag that is not proven. That waits for the
+/// checkpointer before a promotion, and takes over a value that the agent's file does not set. In
+/// all other cases a later observation brings the proof. A standby's placeholder in strict mode is
+/// taken over as well, because it would end with the standby's role.
+fn with_flag_proven(view: &View, running: &RunningServer, step: SyncStep) -> SyncStep {
+    let names = StandbyNames::read(&running.sync.names);
+    let relies_on_flag = match step {
+        SyncStep::Nothing | SyncStep::WriteKey(_) => running.in_recovery,
+        SyncStep::Wait(Waiting::Proof(_)) => running.sync.flag == SyncFlag::Unconfigured,
+        _ => false,
+    };
+    let is_missing = view.settings.sync_mode() != SyncMode::Off
+        && !names.is_none()
+        && (!view.sync.is_flag_proven(running) || (running.in_recovery && !running.sync.managed));
+    match relies_on_flag && is_missing {
+        true => SyncStep::SetNames(names),
+        false => step,
+    }
 }
 
 /// Once the key lists no standby, waiting for one guarantees nothing, and no other member can take
@@ -163,6 +184,8 @@ pub fn key_read(view: &mut View, cluster: &Cluster, now: Instant) {
         ask.responded(now, true);
     }
     view.sync.key_read(&cluster.sync, view.settings.sync_mode());
+    let key = cluster.sync.active();
+    view.sync.key_proves_flag = key.is_some_and(|key| key.has_standbys_of(&view.me.name));
 }
 
 fn key_pending(view: &View, now: Instant) -> bool {
@@ -316,7 +339,6 @@ mod tests {
     use super::*;
     use crate::state::requests::TrackedRequest;
     use crate::state::view::Seen;
-    use crate::sync::Waiting;
     use crate::testing::primary;
     use pgherd_types::postgres::SeenSlot;
     use pgherd_types::{Lsn, WalSender};
@@ -599,6 +621,23 @@ mod tests {
         let end = pgherd_types::OperationEnd::Done;
         view.apply(crate::Observation::OperationFinished { id, end }, now);
         assert_eq!(due(&view, now.mono), Some(SyncStep::Nothing));
+    }
+
+    #[test]
+    fn a_promotion_needs_the_proof_of_the_flag_and_a_value_that_the_agent_has_recorded() {
+        let blocked = StandbyNames::blocked(pgherd_types::SyncKind::First);
+        let step = |flag, managed| {
+            let (mut view, _) = primary().build();
+            view.settings.sync.mode = SyncMode::On;
+            let mut standby = crate::testing::server(true);
+            let sync = &mut standby.sync;
+            (sync.names, sync.flag, sync.managed) = (blocked.to_string(), flag, managed);
+            with_flag_proven(&view, &standby, SyncStep::Nothing)
+        };
+        assert_eq!(step(SyncFlag::Proven, true), SyncStep::Nothing);
+        let again = SyncStep::SetNames(blocked.clone());
+        assert_eq!(step(SyncFlag::Unproven, true), again);
+        assert_eq!(step(SyncFlag::Proven, false), again);
     }
 
     #[test]

@@ -6,11 +6,12 @@ use super::race::remember;
 use super::ready::{ReadyMemory, StandbyRow, SyncState};
 use super::silence::{Responsiveness, acknowledged_lsn};
 use super::timeline_proof::is_admissible;
+use super::waiver::Waiver;
 use alloc::collections::BTreeMap;
 use alloc::{string::String, vec::Vec};
 use pgherd_types::{
-    Instant, Member, Revision, RunningServer, StandbyNames, SyncKey, SyncMode, SyncName, SyncNames,
-    SyncSeen, SyncSettings, Tags, WalSender,
+    Instant, Member, Revision, RunningServer, StandbyNames, SyncFlag, SyncKey, SyncMode, SyncName,
+    SyncNames, SyncSeen, SyncSettings, Tags, WalSender,
 };
 
 #[derive(Clone, Debug, Default)]
@@ -19,6 +20,11 @@ pub struct SyncMemory {
     pub last_key: Option<SyncKey>,
     /// Which standbys have caught up.
     pub ready: ReadyMemory,
+    /// The `synchronous_commit` to which the positions in `ready` refer.
+    commit_level: String,
+    /// The key lists standbys of this node, which it does only after the flag was proven.
+    pub(super) key_proves_flag: bool,
+    pub waiver: Waiver,
     /// Which replication connections belong to members.
     pub identities: Identities,
     /// The revision compared by a write or deletion of the key whose outcome is unknown.
@@ -105,9 +111,16 @@ impl SyncMemory {
         {
             self.ready.forget();
         }
+        if self.commit_level != primary.sync.commit {
+            self.commit_level.clone_from(&primary.sync.commit);
+            self.ready.forget();
+        }
         if self.in_force_since.is_none_or(|since| at >= since) {
-            self.ready
-                .observe(&names, primary.flushed, &self.rows(primary, |_| false));
+            let rows = match self.is_flag_proven(primary) {
+                true => self.rows(primary, |_| false),
+                false => Vec::new(),
+            };
+            self.ready.observe(&names, primary.flushed, &rows);
         }
         let begun = |who: &(u32, String)| self.waiting.get(who).copied().unwrap_or(at);
         self.waiting = primary
@@ -120,6 +133,12 @@ impl SyncMemory {
         let commits_wait_since = self.commits_wait_since();
         self.responsiveness
             .record_losses(primary, commits_wait_since, at);
+    }
+
+    /// Whether commits provably wait for the listed standbys. Until then no standby can be proven,
+    /// because any later commit may still be acknowledged without it.
+    pub(super) fn is_flag_proven(&self, server: &RunningServer) -> bool {
+        server.sync.flag == SyncFlag::Proven || (self.key_proves_flag && !server.in_recovery)
     }
 
     /// Records how the standbys advance. Called after [`Self::observed`].
@@ -280,6 +299,41 @@ mod tests {
     }
     fn names(text: &str) -> StandbyNames {
         StandbyNames::read(text)
+    }
+
+    #[test]
+    fn the_safe_position_is_taken_after_the_flag_is_proven() {
+        let mut memory = SyncMemory::default();
+        let mut unproven = primary(900);
+        unproven.sync.flag = SyncFlag::Unproven;
+        assert!(!is_proven_after(&mut memory, &unproven));
+        assert!(!is_proven_after(&mut memory, &primary(1000)));
+        let mut restarted = SyncMemory {
+            key_proves_flag: true,
+            ..SyncMemory::default()
+        };
+        assert!(is_proven_after(&mut restarted, &unproven));
+    }
+
+    #[test]
+    fn another_level_of_synchronous_commit_requires_a_new_proof() {
+        let mut memory = SyncMemory::default();
+        assert!(is_proven_after(&mut memory, &primary(900)));
+        let mut later = primary(1000);
+        assert!(is_proven_after(&mut memory, &later));
+        later.sync.commit = "remote_apply".into();
+        later.walsenders[0].replayed = Some(Lsn(900));
+        assert!(!is_proven_after(&mut memory, &later));
+    }
+
+    /// Observes the server before and after the agent of `b` has confirmed its connection.
+    fn is_proven_after(memory: &mut SyncMemory, server: &RunningServer) -> bool {
+        memory.slots.insert("b".into(), "b".into());
+        memory.observed(Some(server), at(100));
+        let report = crate::sync::identity::AgentReport::Confirms;
+        (memory.identities).probed(&"b".into(), report, at(100), at(100));
+        memory.observed(Some(server), at(100));
+        !memory.ready.proven(&names("b")).is_empty()
     }
 
     #[test]

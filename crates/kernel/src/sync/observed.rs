@@ -29,11 +29,14 @@ impl View {
             names if self.settings.sync_mode() == SyncMode::Off => names,
             names => names.without_pending(),
         };
+        // A promotion stays strict, because it is not yet known whether a standby will follow.
+        let is_waived = memory.waiver.applies(now) && !running.in_recovery;
         let mut planned = SyncView {
             me: SyncName::from(&self.me.name),
             site: self.me.site.clone(),
             settings: SyncSettings {
                 mode: self.settings.sync_mode(),
+                strict: self.settings.sync.strict && !is_waived,
                 ..self.settings.sync
             },
             key: self.sync_key(cluster),
@@ -62,14 +65,14 @@ impl View {
             caught_up: self.caught_up_standbys(cluster, running),
             no_commits_yet: running.in_recovery,
         };
-        planned.reconnect_grace = grace::awaited(self, &planned, now).is_some();
+        planned.reconnect_grace = !is_waived && grace::awaited(self, &planned, now).is_some();
         Some(planned)
     }
 
     /// When this primary will continue without a synchronous standby, if it is about to.
     pub(crate) fn last_standby_deadline(&self, now: Instant) -> Option<StandbyDeadline> {
         let planned = self.sync_view(now).filter(|_| self.leads(now))?;
-        let may_drop = planned.settings.mode != SyncMode::Off && !planned.settings.strict;
+        let may_drop = planned.settings.mode != SyncMode::Off && !self.settings.sync.strict;
         let deadline = grace::awaited(self, &planned, now)?;
         (may_drop && eligible(&planned).picked.is_empty()).then_some(deadline)
     }

@@ -1,9 +1,10 @@
 //! Tracks which standbys have every commit that was acknowledged before the current
 //! `synchronous_standby_names` took effect.
 //!
-//! When the observed value changes, the primary's position in that observation becomes the **safe
-//! position**: all commits acknowledged under the previous value precede it. A listed standby that
-//! has reached the safe position is **proven** for as long as it keeps the same connection.
+//! When a connection is first seen as synchronous under the observed value, the primary's position
+//! in that observation becomes its **safe position**: all commits acknowledged without it precede
+//! that position. A listed standby that has reached its safe position is **proven** for as long as
+//! it keeps the same connection.
 //! (Patroni tracks this by name and across changes, so one of several quorum standbys could win
 //! alone without a commit that only another one had.)
 //!
@@ -70,7 +71,8 @@ impl StandbyRow {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ReadyMemory {
     names: Option<StandbyNames>,
-    safe: Lsn,
+    /// By walsender PID.
+    safe: BTreeMap<u32, Lsn>,
     forced: bool,
     proven: BTreeMap<SyncName, u32>,
 }
@@ -82,17 +84,20 @@ impl ReadyMemory {
         if self.names.as_ref() != Some(names) {
             *self = Self {
                 names: Some(names.clone()),
-                safe: position,
                 ..Self::default()
             };
         }
         self.proven
             .retain(|name, pid| rows.iter().any(|row| row.name == *name && row.pid == *pid));
+        self.safe
+            .retain(|pid, _| rows.iter().any(|row| row.pid == *pid));
         for row in rows
             .iter()
-            .filter(|row| names.names.contains(&row.name) && row.verified)
+            .filter(|row| names.names.contains(&row.name) && row.sync_state != SyncState::Async)
         {
-            if row.sync_state != SyncState::Async && row.lsn.is_some_and(|lsn| lsn >= self.safe) {
+            self.forced &= self.safe.contains_key(&row.pid);
+            let safe = *self.safe.entry(row.pid).or_insert(position);
+            if row.verified && row.lsn.is_some_and(|lsn| lsn >= safe) {
                 self.proven.insert(row.name.clone(), row.pid);
             }
         }
@@ -114,7 +119,7 @@ impl ReadyMemory {
     pub(super) fn is_proven(&self, name: &SyncName, pid: u32) -> bool {
         self.proven.get(name) == Some(&pid)
     }
-    /// Was WAL written since the names changed?
+    /// Was WAL written since the last safe position was taken?
     pub fn is_forced(&self) -> bool {
         self.forced
     }
@@ -187,9 +192,10 @@ mod tests {
     fn a_proof_lasts_as_long_as_the_connection() {
         let mut memory = ReadyMemory::default();
         memory.observe(&names("b"), Lsn(100), &[row("b", 1, 100, SyncState::Sync)]);
-        memory.observe(&names("b"), Lsn(200), &[row("b", 2, 90, SyncState::Sync)]);
-        assert!(proven(&memory, "b").is_empty());
-        memory.observe(&names("b"), Lsn(200), &[row("b", 2, 100, SyncState::Sync)]);
+        memory.forced();
+        memory.observe(&names("b"), Lsn(200), &[row("b", 2, 199, SyncState::Sync)]);
+        assert!(proven(&memory, "b").is_empty() && !memory.is_forced());
+        memory.observe(&names("b"), Lsn(300), &[row("b", 2, 200, SyncState::Sync)]);
         assert_eq!(proven(&memory, "b"), ["b"]);
         memory.observe(&names("b"), Lsn(200), &[]);
         assert!(proven(&memory, "b").is_empty());

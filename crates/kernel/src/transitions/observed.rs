@@ -6,6 +6,7 @@ use crate::report::slow_network;
 use crate::slots::LeaderPositions;
 use crate::state::view::View;
 use crate::sync::verification;
+use crate::sync::waiver::{self, Waiver};
 use crate::{Observation, checkpoint};
 use alloc::vec::Vec;
 use pgherd_types::{Instant, Now, PeerReport, PeerResponse, Reach, SyncApply};
@@ -23,6 +24,7 @@ impl View {
         if let Some(cluster) = self.cluster.get() {
             self.unreplicated.check_key(cluster, &self.me.name);
         }
+        self.sync.waiver = waiver::next(self, now.mono);
         self.note_restart_turn();
         self.note_operation_progress(now.mono);
         if self.unmanaged.is_some() {
@@ -92,6 +94,9 @@ impl View {
                 // The change may have repaired or removed a slot that the primary could not create.
                 if self.running().is_some_and(|it| !it.in_recovery) {
                     self.slots.failing.clear();
+                }
+                if self.settings.is_strict() && !settings.is_strict() {
+                    self.sync.waiver = Waiver::Absent;
                 }
                 self.take_settings(settings, now);
             }

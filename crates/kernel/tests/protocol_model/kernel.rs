@@ -123,7 +123,13 @@ impl Protocol {
         };
         let rows: Vec<StandbyRow> = cluster.standbys(me).map(row).collect();
         let mut ready = ReadyMemory::default();
-        ready.observe(&in_force, Lsn(node.safe as u64), &[]);
+        // The earliest safe position that a connection can get.
+        let connected = |row: &StandbyRow| StandbyRow {
+            lsn: None,
+            ..row.clone()
+        };
+        let earlier: Vec<_> = rows.iter().map(connected).collect();
+        ready.observe(&in_force, Lsn(node.safe as u64), &earlier);
         let seen = |row: &StandbyRow| match self.mutant {
             Mutant::LaggingCounted => StandbyRow {
                 lsn: Some(position(&node.log)),

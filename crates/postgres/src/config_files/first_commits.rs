@@ -8,6 +8,7 @@ use crate::config_files::{self, Recovery};
 use crate::process::error::Outcome;
 use crate::server::Postgres;
 use pgherd_types::log_warning;
+use pgherd_types::sync::PLACEHOLDER;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -17,6 +18,17 @@ pub const PARAMETER: &str = "post_auth_delay";
 const VERSION_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Major versions, each with the first minor release that fixes this bug.
 const FIXED_IN: [(u32, u32); 5] = [(13, 21), (14, 18), (15, 13), (16, 9), (17, 5)];
+
+/// In strict mode, a primary for which no standby was ever selected must not acknowledge commits
+/// before the agent's first step.
+pub(crate) fn block_if_strict(server: &Postgres) -> Outcome<()> {
+    let owner = &server.standby_names;
+    let is_unset = owner.set_by_agent().is_none() && server.users_standby_names(false).is_empty();
+    if server.config().requires_standby && is_unset {
+        owner.set(&server.state, Some(PLACEHOLDER))?;
+    }
+    Ok(())
+}
 
 /// Decides whether the first sessions of a primary must wait. Called before its files are written
 /// and it is started.

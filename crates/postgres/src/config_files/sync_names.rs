@@ -7,20 +7,20 @@
 //!   server and receive the acknowledgement.
 //! - The checkpointer maintains a flag that decides whether commits wait at all. During a
 //!   checkpoint it reads the configuration files only when it pauses, and a fast checkpoint has no
-//!   pauses.
+//!   pauses. [`super::sync_flag`] proves that it has read them.
 //!
 //! The agent must be the only writer of the parameter. It keeps the value in a separate file that
 //! survives restarts, and overrides any user setting, including one in `postgresql.auto.conf`.
 
 use crate::config_files::config_paths::ConfigPaths;
 use crate::config_files::reload::{Reload, reload_config, rewrite_in_background};
-use crate::config_files::{self, warm_reload};
+use crate::config_files::{self, sync_flag, warm_reload};
 use crate::server::control_data::has_signal_file;
 use crate::server::session::Session;
 use crate::server::{Postgres, accept};
 use crate::sql::queries;
 use pgherd_process::task::spawn_blocking;
-use pgherd_process::{sleep_number, waits_for_events};
+use pgherd_process::waits_for_events;
 use pgherd_types::{Error, Result, ResultExt, StandbyNames, SyncApply, bail, err};
 use std::path::Path;
 use std::sync::Arc;
@@ -30,14 +30,9 @@ use tokio::time::sleep;
 /// A change that has not taken effect within this time fails and is retried later.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 const APPLY_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Within this time every walsender and an idle checkpointer have read the new value.
+/// Within this time every walsender has read the new value.
 const RELOAD_DELAY: Duration = Duration::from_millis(100);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// The wait event of a checkpointer without work.
-const CHECKPOINTER_IDLE: &str = "CheckpointerMain";
-/// A spread checkpoint sleeps for 100 ms at a time, and the checkpointer reloads the configuration
-/// before each sleep. After this interval it has done so.
-const CHECKPOINT_PAUSE: Duration = Duration::from_millis(250);
 /// How long pgherd waits until the standbys have flushed the WAL that it wrote.
 const FORCED_TIMEOUT: Duration = Duration::from_secs(1);
 const AUTO_CONF: &str = "postgresql.auto.conf";
@@ -118,11 +113,14 @@ async fn set(server: &Arc<Postgres>, session: &Session, wanted: &StandbyNames) -
     write_and_reload(server, Some(names.clone())).await?;
     wait_until_shown(server, session, &names, started_at).await?;
     accept::await_postmaster(server).await?;
-    let commits_begin_to_wait = former.is_empty() && !names.is_empty();
-    if commits_begin_to_wait && !checkpointer_becomes_idle(session).await {
-        wait_for_checkpointer(session, started_at).await?;
+    let is_standby = queries::in_recovery(session).await == Ok(true);
+    // A primary's observations obtain a missing proof, so that no change waits for a checkpoint.
+    let moment = server.standby_names.moment();
+    if !names.is_empty() && (former.is_empty() || (is_standby && !moment.is_flag_proven())) {
+        sync_flag::await_checkpointer(session).await?;
+        server.standby_names.flag_proven(moment);
     }
-    if queries::in_recovery(session).await != Ok(true) {
+    if !is_standby {
         wait_for_walsenders(session).await?;
         release_commits(server, session, wanted).await;
     }
@@ -251,61 +249,6 @@ async fn wait_for_walsenders(session: &Session) -> Result<()> {
             return Ok(());
         }
         sleep(IDLE_POLL_INTERVAL).await;
-    }
-}
-
-/// Returns true as soon as the checkpointer is known to have handled its signal, and false after
-/// [`RELOAD_DELAY`].
-async fn checkpointer_becomes_idle(session: &Session) -> bool {
-    let since = Instant::now();
-    let pid = queries::checkpointer_pid(session).await.ok().flatten();
-    while since.elapsed() < RELOAD_DELAY {
-        if let Some(pid) = pid
-            && is_asleep_in_main_loop(session, pid).await
-        {
-            return true;
-        }
-        sleep(IDLE_POLL_INTERVAL).await;
-    }
-    false
-}
-
-/// The wait event alone is insufficient, because a process that a signal has woken shows it until
-/// the process gets a CPU. Linux does not report such a process as sleeping.
-async fn is_asleep_in_main_loop(session: &Session, checkpointer: i32) -> bool {
-    let Some(before) = sleep_number(checkpointer) else {
-        return false;
-    };
-    let waits_for = queries::checkpointer_waits_for(session).await;
-    waits_for.is_ok_and(|event| event.as_deref() == Some(CHECKPOINTER_IDLE))
-        && sleep_number(checkpointer) == Some(before)
-}
-
-/// Waits until the checkpointer has read the value of the last completed change.
-pub(crate) async fn await_checkpointer(server: &Postgres) -> Result<()> {
-    let session = queries::open(server)
-        .await
-        .context("could not connect to PostgreSQL")?;
-    wait_for_checkpointer(&session, Instant::now()).await
-}
-
-/// Waits until the checkpointer has read the new value. Until then commits do not wait for
-/// standbys.
-async fn wait_for_checkpointer(session: &Session, started_at: Instant) -> Result<()> {
-    let since = Instant::now();
-    loop {
-        let waits_for = queries::checkpointer_waits_for(session).await;
-        let waits_for = waits_for.context("could not read the wait event of the checkpointer")?;
-        match waits_for.as_deref() {
-            Some(CHECKPOINTER_IDLE) => return Ok(()),
-            Some("CheckpointWriteDelay") if since.elapsed() >= CHECKPOINT_PAUSE => return Ok(()),
-            _ if started_at.elapsed() >= APPLY_TIMEOUT => bail!(
-                "a checkpoint is in progress, and the checkpointer did not reload \
-                 synchronous_standby_names within {} s",
-                APPLY_TIMEOUT.as_secs()
-            ),
-            _ => sleep(APPLY_POLL_INTERVAL).await,
-        }
     }
 }
 

@@ -9,8 +9,8 @@ use crate::server::Postgres;
 use crate::server::accept::await_postmaster;
 use crate::server::standby_names::PARAMETER;
 use pgherd_postmaster::{checkpointer, find_postmaster};
-use pgherd_process::sleep_number;
 use pgherd_process::task::spawn_blocking;
+use pgherd_process::{has_pending_sighup, sleep_number, waits_for_process};
 use pgherd_types::{Result, bail};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,7 +28,11 @@ pub(crate) async fn apply_standby_names(server: &Arc<Postgres>) -> Result<()> {
     spawn_blocking(move || write_and_check(&owner)).await??;
     server.reload();
     await_postmaster(server).await?;
-    await_checkpointer(server).await?;
+    let moment = server.standby_names.moment();
+    if !moment.is_flag_proven() {
+        await_checkpointer(server).await?;
+        server.standby_names.flag_proven(moment);
+    }
     server.standby_names.settled();
     Ok(())
 }
@@ -58,7 +62,8 @@ async fn await_checkpointer(server: &Postgres) -> Result<()> {
                 RELOAD_TIMEOUT.as_secs()
             );
         }
-        let before = sleep_number(checkpointer);
+        let before = sleep_number(checkpointer)
+            .filter(|_| !has_pending_sighup(checkpointer) && !waits_for_process(checkpointer));
         tokio::time::sleep(PAUSE).await;
         pauses += u32::from(before.is_some() && before == sleep_number(checkpointer));
     }

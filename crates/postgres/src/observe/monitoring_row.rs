@@ -5,7 +5,7 @@ use crate::settings::units;
 use crate::sql::pending_restart::FOR_RETENTION;
 use pgherd_sql_client::conninfo::host_and_port;
 use pgherd_types::postgres::{Connections, SeenSlot, WalSender};
-use pgherd_types::{Lsn, RunningServer, SyncReport, Timeline, WalRetention, Xid};
+use pgherd_types::{Lsn, RunningServer, SyncFlag, SyncReport, Timeline, WalRetention, Xid};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use tokio_postgres::SimpleQueryRow;
@@ -152,6 +152,7 @@ fn sync_report(row: &SimpleQueryRow) -> SyncReport {
     let waiting = objects(row.get("sync_waiting"));
     SyncReport {
         names: text("sync_names").to_owned(),
+        flag: SyncFlag::Unproven,
         managed: false,
         user_names: String::new(),
         commit: text("sync_commit").to_owned(),

@@ -58,6 +58,7 @@ fn read(server: &Postgres, postmaster: &Postmaster) -> Option<RunningServer> {
         server_version: major_version(&server.options.data_dir)? * 10_000,
         sync: SyncReport {
             names: names.in_force(at_start, set_by_agent.as_ref().unwrap_or(&user_names)),
+            flag: names.flag(at_start),
             managed: set_by_agent.is_some(),
             user_names,
             ..SyncReport::default()

@@ -5,9 +5,10 @@
 //! cannot stop waiting for the last standby. A long one therefore begins only once the first standby
 //! has been admitted or dropped. The spread checkpoint that PostgreSQL has begun runs meanwhile.
 
-use crate::config_files::sync_names;
+use crate::config_files::sync_flag;
 use crate::operations::checkpoint::checkpoint;
 use crate::server::Postgres;
+use crate::sql::queries;
 use pgherd_postmaster::find_postmaster;
 use pgherd_types::{Promotion, Result, log_warning};
 use std::sync::Arc;
@@ -68,7 +69,9 @@ async fn await_first_standby(server: &Postgres) {
     while names.awaits_first_admission() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    if let Err(cause) = sync_names::await_checkpointer(server).await {
+    if let Ok(session) = queries::open(server).await
+        && let Err(cause) = sync_flag::await_checkpointer(&session).await
+    {
         log::debug!("beginning the checkpoint after the promotion, although {cause}");
     }
 }

@@ -67,6 +67,9 @@ pub(crate) fn spawn(
     server.findings.wal_end.forget();
     // All processes of a new server will have read the current files.
     server.standby_names.settled();
+    server
+        .standby_names
+        .flag_proven(server.standby_names.moment());
     server.findings.stream_failure.reset(server);
     prepare_socket_directories(server, dir)?;
     let log = server.state.open_log()?;

@@ -53,6 +53,7 @@ fn start_own_primary(server: &Postgres, control: &OperationControl) -> Outcome<(
     let dir = &server.options.data_dir;
     leftovers::repair(server);
     timeline_files::forget_unused(dir)?;
+    first_commits::block_if_strict(server)?;
     config_files::clean_auto_conf(server, dir)?;
     first_commits::delay_sessions(server)?;
     config_files::write(server, Recovery::Primary)?;

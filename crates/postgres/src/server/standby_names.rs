@@ -8,7 +8,7 @@ use crate::server::files;
 use crate::server::state_dir::StateDir;
 use parking_lot::{Mutex, MutexGuard};
 use pgherd_state_file::names;
-use pgherd_types::{StandbyNames, bail};
+use pgherd_types::{StandbyNames, SyncFlag, bail};
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -32,6 +32,33 @@ struct Inner {
     unsettled: bool,
     /// The value before the last change.
     former: String,
+    proof: Proof,
+    /// Incremented whenever a proof that has begun becomes invalid.
+    proof_epoch: u64,
+}
+
+/// The progress of the proof in [`crate::config_files::sync_flag`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+enum Proof {
+    /// The value in the configuration file is empty.
+    #[default]
+    Unconfigured,
+    Missing,
+    Signaled,
+    Complete,
+}
+
+impl Inner {
+    fn restart_proof(&mut self, proof: Proof) {
+        self.proof = proof;
+        self.proof_epoch += 1;
+    }
+
+    fn advance_proof(&mut self, begun: Moment, proof: Proof) {
+        if begun.proof_epoch == self.proof_epoch && self.proof != Proof::Unconfigured {
+            self.proof = self.proof.max(proof);
+        }
+    }
 }
 
 /// The state at the beginning of an observation.
@@ -39,6 +66,18 @@ struct Inner {
 pub(crate) struct Moment {
     changes: u64,
     unsettled: bool,
+    proof: Proof,
+    proof_epoch: u64,
+}
+
+impl Moment {
+    pub fn is_settled(self) -> bool {
+        !self.unsettled
+    }
+
+    pub fn is_flag_proven(self) -> bool {
+        self.proof == Proof::Complete
+    }
 }
 
 impl StandbyNamesOwner {
@@ -59,6 +98,10 @@ impl StandbyNamesOwner {
         Ok(Self {
             path,
             inner: Mutex::new(Inner {
+                proof: match set.as_deref() {
+                    None | Some("") => Proof::Unconfigured,
+                    Some(_) => Proof::Missing,
+                },
                 set,
                 ..Inner::default()
             }),
@@ -130,6 +173,53 @@ impl StandbyNamesOwner {
         Moment {
             changes: inner.changes,
             unsettled: inner.unsettled,
+            proof: inner.proof,
+            proof_epoch: inner.proof_epoch,
+        }
+    }
+
+    /// The configuration file was written with this value.
+    pub fn configured(&self, names: &str) {
+        let mut inner = self.inner();
+        if names.is_empty() {
+            inner.restart_proof(Proof::Unconfigured);
+        } else if inner.proof == Proof::Unconfigured {
+            inner.restart_proof(Proof::Missing);
+        }
+    }
+
+    /// A session has shown an empty value, which `ALTER SYSTEM` can cause.
+    pub fn shown_empty(&self, at_start: Moment) {
+        let mut inner = self.inner();
+        if at_start.proof > Proof::Missing && at_start.proof_epoch == inner.proof_epoch {
+            inner.restart_proof(Proof::Missing);
+        }
+    }
+
+    /// Whether the postmaster is known to have signaled the checkpointer for a non-empty value.
+    pub fn is_signaled(&self) -> bool {
+        self.inner().proof >= Proof::Signaled
+    }
+
+    /// Records the first step of a proof that began at `begun`.
+    pub fn signaled(&self, begun: Moment) {
+        self.inner().advance_proof(begun, Proof::Signaled);
+    }
+
+    /// Completes a proof that began at `begun`, unless the value has been empty since.
+    pub fn flag_proven(&self, begun: Moment) {
+        self.inner().advance_proof(begun, Proof::Complete);
+    }
+
+    /// The state of the flag throughout an observation that returned a non-empty value.
+    pub fn flag(&self, at_start: Moment) -> SyncFlag {
+        let inner = self.inner();
+        if inner.proof == Proof::Unconfigured {
+            SyncFlag::Unconfigured
+        } else if at_start.is_flag_proven() && at_start.proof_epoch == inner.proof_epoch {
+            SyncFlag::Proven
+        } else {
+            SyncFlag::Unproven
         }
     }
 
@@ -182,6 +272,32 @@ mod tests {
                 .to_string()
                 .contains(state.path().to_str().unwrap())
         );
+    }
+
+    #[test]
+    fn only_an_empty_value_or_a_restart_voids_the_proof_of_the_flag() {
+        let home = tempfile::tempdir().unwrap();
+        let state = state(&home);
+        let owner = StandbyNamesOwner::open(&state).unwrap();
+        let flag = |owner: &StandbyNamesOwner| owner.flag(owner.moment());
+        owner.flag_proven(owner.moment());
+        assert_eq!(flag(&owner), SyncFlag::Unconfigured);
+        owner.set(&state, Some("a")).unwrap();
+        owner.configured("a");
+        let begun = owner.moment();
+        owner.flag_proven(begun);
+        assert_eq!(owner.flag(begun), SyncFlag::Unproven, "it began earlier");
+        owner.configured("b");
+        assert_eq!(flag(&owner), SyncFlag::Proven);
+        let restarted = StandbyNamesOwner::open(&state).unwrap();
+        assert_eq!(flag(&restarted), SyncFlag::Unproven);
+        owner.shown_empty(owner.moment());
+        assert_eq!(flag(&owner), SyncFlag::Unproven);
+        let begun = owner.moment();
+        owner.configured("");
+        owner.configured("b");
+        owner.flag_proven(begun);
+        assert_eq!(flag(&owner), SyncFlag::Unproven);
     }
 
     #[test]

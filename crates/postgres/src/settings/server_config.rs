@@ -35,6 +35,8 @@ pub struct ServerConfig {
     pub standby_cluster: Option<StandbySection>,
     /// `synchronous_mode_strict`.
     pub is_strict: bool,
+    /// `synchronous_mode_strict` applies, because a synchronous mode is on.
+    pub requires_standby: bool,
     /// Standbys stream through replication slots.
     pub use_slots: bool,
     /// The configuration has permanent logical slots.
@@ -125,6 +127,7 @@ impl ServerConfig {
             recovery,
             overlays: overlays(options, &shared.roles, findings),
             is_strict: settings.sync.strict,
+            requires_standby: settings.is_strict(),
             use_slots: settings.use_slots,
             logical_slots: settings.slots.logical().next().is_some(),
             consumers_wait: settings.use_slots && settings.slots.consumers_wait,

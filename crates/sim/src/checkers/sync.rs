@@ -20,6 +20,8 @@ pub struct QuorumGuarantee {
     pub key: SyncSeen,
     /// The `sync` key has been rolled back, and no member has written it since.
     pub key_is_restored: bool,
+    /// The primary on which an operator has waived strict mode, until the key lists a standby again.
+    pub waived_on: Option<usize>,
     /// S5 has to be checked again.
     changed: bool,
 }
@@ -117,6 +119,10 @@ impl World {
         let primary = self.nodes[n].pg.writable && self.etcd.leader() == Some(n);
         let guarantee = &mut self.checks.guarantee;
         (guarantee.changed, guarantee.key_is_restored) = (true, false);
+        let has_standby = |key: &SyncSeen| key.active().is_some_and(|it| !it.standbys.is_empty());
+        if has_standby(&after) && !has_standby(&before) {
+            guarantee.waived_on = None;
+        }
         match after.active() {
             None => guarantee.holds = false,
             Some(_) if primary && self.sync.mode != SyncMode::Off && !self.remote.wanted => {
