@@ -42,12 +42,9 @@ pub async fn run(session: &Session<'_>, arguments: &ContinueArguments) -> Outcom
             ),
             Verdict::Done,
         ),
-        501 => (
-            format!(
-                "Failed: {action}, whose agent lacks this command; hint: disable \
-                 synchronous_mode_strict with pgherd edit-config"
-            ),
-            Verdict::Refused,
+        501 => bail!(
+            "could not {action}: its agent lacks this command",
+            hint = "disable synchronous_mode_strict with pgherd edit-config"
         ),
         _ => (
             format!("Failed: {action}, {}", response.summary()),

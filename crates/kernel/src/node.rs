@@ -14,7 +14,7 @@ use crate::decide::decide;
 use crate::state::dcs_rollback::DcsRollback;
 use crate::state::failsafe::FailsafeMemory;
 use crate::state::view::{Me, View};
-use crate::sync::waiver::Waiver;
+use crate::sync::Waiver;
 use crate::{Observation, invariants};
 use pgherd_types::{Instant, Now, PoolerSettings, Settings};
 

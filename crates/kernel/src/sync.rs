@@ -89,7 +89,7 @@ pub(crate) mod waiver;
 pub use eligible::{Eligible, eligible};
 pub use fencing_vote::{FencingVote, Tally, key_of_new_leader, tally};
 pub use grace::{DeadlineCause, StandbyDeadline};
-pub use memory::SyncMemory;
+pub use memory::{SyncMemory, Waiver};
 pub use plan::{KeyWrite, SyncStep, Waiting, next_step};
 pub use promotion::before_promotion;
 pub use race::{Ballot, Bar, Count, Peer, RaceRule, have_all_commits, may_race, remember, votes};

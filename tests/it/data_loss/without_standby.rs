@@ -23,7 +23,8 @@ fn commits_continue_on_request_until_a_standby_is_synchronous_again() {
         await_waiting_commit(&cluster.nodes[0]);
         await_status(cluster, 0, (2, "CRITICAL"), COMMAND[0]);
     };
-    let writer = cluster.write();
+    let writer = cluster.write_on(1);
+    cluster.await_acks(&writer, 20);
     cluster.nodes[1].kill_node();
     await_blocked(&cluster);
     cluster.run(0, &COMMAND);

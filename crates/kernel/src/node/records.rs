@@ -4,7 +4,7 @@ use crate::early::EarlyMemory;
 use crate::state::dcs_rollback::DcsProgress;
 use crate::state::failsafe::FailsafeAcks;
 use crate::state::view::{Unmanaged, View};
-use crate::sync::waiver::Waiver;
+use crate::sync::Waiver;
 use pgherd_types::{Instant, LeaseGrant, MemberName, Revision};
 
 /// What the next agent must know. Each [`super::Command`] states which record has to be durable

@@ -3,7 +3,7 @@
 use crate::lineage::precedes_restore;
 use crate::state::operator_requests::PendingRequest;
 use crate::state::view::{FinishedOperation, RunningOperation};
-use crate::sync::waiver::{self, Waiver};
+use crate::sync::{Waiver, waiver};
 use crate::{View, checkpoint, cluster_operation};
 use alloc::borrow::ToOwned;
 use core::time::Duration;

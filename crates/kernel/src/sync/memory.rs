@@ -6,13 +6,43 @@ use super::race::remember;
 use super::ready::{ReadyMemory, StandbyRow, SyncState};
 use super::silence::{Responsiveness, acknowledged_lsn};
 use super::timeline_proof::is_admissible;
-use super::waiver::Waiver;
 use alloc::collections::BTreeMap;
 use alloc::{string::String, vec::Vec};
+use core::time::Duration;
 use pgherd_types::{
     Instant, Member, Revision, RunningServer, StandbyNames, SyncFlag, SyncKey, SyncMode, SyncName,
     SyncNames, SyncSeen, SyncSettings, Tags, WalSender,
 };
+
+/// A requested waiver that has not emptied the key within this time is dropped.
+pub(super) const WAIVER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The state of `pgherd continue-without-standby` ([`super::waiver`]).
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
+pub enum Waiver {
+    #[default]
+    Absent,
+    /// The key may still list standbys.
+    Requested { until: Instant },
+    /// The key has listed no standby since the request. Only this state is recorded.
+    Granted,
+}
+
+impl Waiver {
+    pub(crate) fn requested(now: Instant) -> Self {
+        Self::Requested {
+            until: now + WAIVER_TIMEOUT,
+        }
+    }
+
+    pub(super) fn applies(self, now: Instant) -> bool {
+        match self {
+            Self::Absent => false,
+            Self::Requested { until } => now < until,
+            Self::Granted => true,
+        }
+    }
+}
 
 #[derive(Clone, Debug, Default)]
 pub struct SyncMemory {

@@ -9,38 +9,9 @@
 //! of the agent and of PostgreSQL.
 
 use super::eligible::eligible;
+use super::memory::Waiver;
 use crate::View;
-use core::time::Duration;
 use pgherd_types::{Error, Instant, StandbyNames, SyncName, err};
-
-/// A request that has not emptied the key within this time is dropped.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-
-#[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
-pub enum Waiver {
-    #[default]
-    Absent,
-    /// The key may still list standbys.
-    Requested { until: Instant },
-    /// The key has listed no standby since the request. Only this state is recorded.
-    Granted,
-}
-
-impl Waiver {
-    pub(crate) fn requested(now: Instant) -> Self {
-        Self::Requested {
-            until: now + REQUEST_TIMEOUT,
-        }
-    }
-
-    pub(super) fn applies(self, now: Instant) -> bool {
-        match self {
-            Self::Absent => false,
-            Self::Requested { until } => now < until,
-            Self::Granted => true,
-        }
-    }
-}
 
 /// Accepts a request only while strict mode blocks commits, and no standby can take over.
 pub(crate) fn validate(view: &View, now: Instant) -> Result<(), Error> {
@@ -103,6 +74,7 @@ mod tests {
     use super::*;
     use crate::Observation;
     use crate::sync::duty::due;
+    use crate::sync::memory::WAIVER_TIMEOUT;
     use crate::sync::{SyncStep, Waiting};
     use crate::testing::{Case, primary};
     use alloc::sync::Arc;
@@ -147,7 +119,7 @@ mod tests {
         let (mut view, now) = requested();
         let step = due(&view, now.mono);
         assert!(matches!(step, Some(SyncStep::WriteKey(it)) if it.standbys.is_empty()));
-        assert!(!view.sync.waiver.applies(now.mono + REQUEST_TIMEOUT));
+        assert!(!view.sync.waiver.applies(now.mono + WAIVER_TIMEOUT));
         read(&mut view, key("a", &[]), now);
         assert_eq!(view.sync.waiver, Waiver::Granted);
         let release = SyncStep::SetNames(StandbyNames::none());
