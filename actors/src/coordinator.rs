@@ -233,6 +233,10 @@ impl Coordinator {
         if persist.protected != self.records.protected {
             self.protected.send_replace(persist.protected);
         }
+        if persist.continues_without_standby != self.records.continues_without_standby {
+            self.lasting
+                .waiver_changed(persist.continues_without_standby);
+        }
         self.fence.paused(persist.paused);
         self.fence
             .unmanaged(persist.unmanaged == Some(Unmanaged::Ever));

@@ -5,6 +5,7 @@ use crate::state::dcs_rollback::DcsProgress;
 use crate::state::failsafe::FailsafeAcks;
 use crate::state::lineage::Protected;
 use crate::state::view::{Unmanaged, View};
+use crate::sync::Waiver;
 use alloc::sync::Arc;
 use pgherd_types::{Instant, KnownCluster, LeaseGrant, MemberName, Revision};
 
@@ -18,6 +19,8 @@ pub struct Records {
     pub paused: bool,
     pub protected: Option<Protected>,
     pub unmanaged: Option<Unmanaged>,
+    /// An operator has waived strict mode until a standby is synchronous again.
+    pub continues_without_standby: bool,
     pub fencing_vote: RecordedVote,
     /// `None` if the previous agent left no record.
     pub failsafe_acks: Option<FailsafeAcks>,
@@ -32,6 +35,7 @@ impl Records {
             paused: view.settings.pause,
             protected: view.lineage.protected(),
             unmanaged: view.unmanaged,
+            continues_without_standby: view.sync.waiver == Waiver::Granted,
             fencing_vote: RecordedVote::of(&view.early),
             failsafe_acks: Some(view.failsafe.acks().clone()),
             dcs_progress: view.dcs_rollback.progress().cloned(),
