@@ -175,7 +175,8 @@ impl Coordinator {
         // A changed `config` key applies to the decision that follows its read.
         let settings = match &fact {
             Observation::Cluster { cluster, read_at } if !self.kernel.is_outdated(*read_at) => {
-                self.config.observe(cluster, &self.kernel.me().store)
+                let me = self.kernel.me();
+                self.config.observe(cluster, &me.name, &me.store)
             }
             _ => None,
         };

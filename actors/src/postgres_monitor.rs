@@ -343,6 +343,12 @@ impl Handler<MonitorCommand> for PostgresMonitor {
                     responder.respond(wal.map_err(Error::from));
                 }));
             }
+            MonitorCommand::QuerySites { query, responder } => {
+                let postgres = self.observer.server().clone();
+                ctx.spawn(actix::fut::wrap_future(async move {
+                    responder.respond(pgherd_postgres::query_sites(&postgres, &query).await);
+                }));
+            }
             MonitorCommand::ChangeSchedule { every } => {
                 if std::mem::replace(&mut self.every, every) != every {
                     self.start_observation(ctx);

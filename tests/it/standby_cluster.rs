@@ -8,7 +8,7 @@ use crate::status::await_status;
 use crate::support::*;
 use pgherd_testkit::node::Node;
 use pgherd_testkit::patroni_strings as patroni;
-use pgherd_types::Lsn;
+use pgherd_testkit::proxy::Proxy;
 use serde_json::json;
 use std::net::TcpListener;
 
@@ -57,6 +57,56 @@ fn pair(members: usize) -> (Cluster, Cluster, usize) {
     far.nodes.iter_mut().for_each(Node::start);
     let leader = standby_leader(&far);
     (near, far, leader)
+}
+
+/// Runs `promote-cluster`, which also warns if the standby leader has lost its source.
+fn promote(node: &Node, arguments: &[&str]) -> Result<(), String> {
+    let mut command = node.command();
+    command.args(["promote-cluster", "--force"]).args(arguments);
+    let output = command.arg("-c").arg(node.config()).output();
+    let output = output.expect("run pgherd");
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    output.status.success().then_some(()).ok_or(printed)
+}
+
+fn promote_without_source(node: &Node) {
+    assert_eq!(promote(node, &["--primary-is-down"]), Ok(()));
+}
+
+/// A primary cluster and a standby cluster of one member that list each other in `remote_site`, and
+/// the links to the first primary and to the standby leader.
+fn two_sites(members: usize) -> (Cluster, Cluster, [Proxy; 2]) {
+    let mut near = cluster(members);
+    let primary = near.await_complete();
+    let primary = &near.nodes[primary];
+    primary.sql("CREATE TABLE far (id bigint PRIMARY KEY); INSERT INTO far VALUES (1)");
+    let mut far = Cluster::prepare(1, options());
+    let links = [primary.pg_port, far.nodes[0].pg_port].map(Proxy::start);
+    bootstrap_as_standby(&far, links[0].port());
+    far.nodes[0].start();
+    await_row(&far.nodes[standby_leader(&far)], 1);
+    for (cluster, link) in [(&far, &links[0]), (&near, &links[1])] {
+        let site = json!({"host": "127.0.0.1", "port": link.port()});
+        configure(cluster, json!({"remote_site": site}));
+    }
+    await_standby_cluster(primary, "streaming", "ok");
+    eventually(PATIENCE, "the standby cluster is known", || {
+        let Some(record) = near.keys().get("site_role") else {
+            return Some(());
+        }; // BASELINE
+        record.json()["known_hosts"].get("127.0.0.1").map(drop)
+    });
+    (near, far, links)
+}
+
+fn await_blocked(node: &Node, cause: &str) {
+    eventually(PATIENCE, &format!("the site is blocked: {cause}"), || {
+        assert!(!is_writable(node), "split-brain");
+        let reason = node.get("/patroni")?.json()["pgherd"]["reason"].clone();
+        let is_read_only = node.try_sql("SELECT pg_is_in_recovery()").ok()? == ["t"];
+        let has_cause = reason.to_string().contains(cause);
+        (reason["id"] == "BlockedByRemoteSite" && has_cause && is_read_only).then_some(())
+    });
 }
 
 #[test]
@@ -146,18 +196,6 @@ fn a_standby_cluster_follows_survives_its_leader_and_swaps_roles_with_the_primar
     );
     let acks = writer.stop();
     await_check(here, "/standby-leader", 200);
-    let ended: u64 = near.keys().get("status").expect("a status key").json()["optime"]
-        .as_u64()
-        .expect("a position");
-    eventually(PATIENCE, "the standby cluster has replayed all WAL", || {
-        let replayed: Lsn = far.nodes[other]
-            .try_sql("SELECT pg_last_wal_replay_lsn()")
-            .ok()?
-            .first()?
-            .parse()
-            .ok()?;
-        (replayed >= Lsn(ended)).then_some(())
-    });
     let promoted = far.run(leader, &["promote-cluster", "--force"]);
     assert!(
         promoted.ends_with(&format!("test {}\n", patroni::CTL_CLUSTER_PROMOTED)),
@@ -185,7 +223,7 @@ fn doctor_advises_a_synchronous_mode_only_after_the_promotion() {
     assert!(!advice(node).contains(&mode));
 
     assert!(near.nodes[0].terminate().success());
-    far.run(leader, &["promote-cluster", "--force"]);
+    promote_without_source(node);
     eventually(PATIENCE, "doctor advises a synchronous mode", || {
         advice(node).contains(&mode).then_some(())
     });
@@ -224,7 +262,7 @@ fn a_promotion_keeps_the_commits_that_only_a_replica_of_the_standby_leader_has()
     far.nodes[ahead].start();
     await_check(&far.nodes[ahead], "/replica", 200);
 
-    far.run(behind, &["promote-cluster", "--force"]);
+    promote_without_source(&far.nodes[behind]);
     let rows = far.nodes[far.await_primary()].sql("SELECT id FROM far ORDER BY id");
     assert_eq!(rows, ["1", "2"]);
 }
@@ -282,10 +320,12 @@ fn a_site_that_failed_over_unseen_does_not_replay_the_wal_of_the_promoted_one() 
     let (former, successor) = (&near.nodes[old], &near.nodes[1 - old]);
     former.sql("CREATE TABLE far (id bigint PRIMARY KEY); INSERT INTO far VALUES (1)");
     let mut far = Cluster::prepare(1, options());
-    bootstrap_as_standby(&far, former.pg_port);
+    let link = Proxy::start(former.pg_port);
+    bootstrap_as_standby(&far, link.port());
     far.nodes[0].start();
     await_row(&far.nodes[standby_leader(&far)], 1);
-    far.run(0, &["promote-cluster", "--force"]);
+    link.cut();
+    promote_without_source(&far.nodes[0]);
     near.run(0, &["switchover", "--force"]);
     await_check(successor, "/primary", 200);
     await_check(&far.nodes[0], "/primary", 200);
@@ -340,7 +380,7 @@ fn fill_file(node: &Node, id: i64) -> String {
 }
 
 /// Demotes the first cluster to follow the archive of the second, and promotes the second.
-fn swap_roles(from: &Cluster, to: &Cluster, restore_command: &str) {
+fn swap_roles(from: &Cluster, to: &Cluster, restore_command: &str, arguments: &[&str]) {
     from.run(
         0,
         &[
@@ -351,7 +391,7 @@ fn swap_roles(from: &Cluster, to: &Cluster, restore_command: &str) {
         ],
     );
     await_check(&from.nodes[0], "/standby-leader", 200);
-    to.run(0, &["promote-cluster", "--force"]);
+    assert_eq!(promote(&to.nodes[0], arguments), Ok(()));
     await_check(&to.nodes[0], "/primary", 200);
 }
 
@@ -373,10 +413,11 @@ fn a_cluster_that_followed_an_archive_resumes_archiving_after_promotion() {
         || (far.nodes[0].try_sql(receives).ok()?.len() == 1).then_some(()),
     );
 
-    swap_roles(&near, &far, &fars);
+    swap_roles(&near, &far, &fars, &[]);
     fill_file(&far.nodes[0], 2);
     await_row(&near.nodes[0], 2);
-    swap_roles(&far, &near, &nears);
+    // A cluster that has no host of its source cannot query it.
+    swap_roles(&far, &near, &nears, &["--primary-is-down"]);
 
     // PostgreSQL archives a segment before removing it, unless it is marked as archived.
     let node = &near.nodes[0];
@@ -438,7 +479,10 @@ fn the_primary_site_reports_the_state_of_its_standby_cluster() {
 
     far.nodes[0].start();
     await_cleared(here, "standby_cluster_failing");
-    far.run(standby_leader(&far), &["promote-cluster", "--force"]);
+    // In maintenance mode, the superseded primary is left running.
+    configure(&near, json!({"pause": true}));
+    configure(&far, json!({"standby_cluster": {"host": "127.0.0.2"}}));
+    promote_without_source(&far.nodes[standby_leader(&far)]);
     await_standby_cluster(here, "promoted", "critical");
     await_status(&near, 0, (2, "CRITICAL"), "split-brain");
 }
@@ -451,15 +495,11 @@ fn a_site_starts_no_primary_beside_one_on_an_earlier_timeline() {
         json!({"remote_site": {"host": "127.0.0.1", "port": far.nodes[leader].pg_port}}),
     );
     near.nodes[0].terminate();
-    far.run(leader, &["promote-cluster", "--force"]);
+    promote_without_source(&far.nodes[leader]);
     near.keys().put("timeline", b"5000", 0);
     let node = &mut near.nodes[0];
-    let mark = node.log_mark();
     node.start();
-    eventually(PATIENCE, "the site finds the other primary", || {
-        assert!(!is_writable(node), "split-brain");
-        node.logged_since(mark, "this site starts no primary")
-    });
+    await_blocked(node, "the other site has taken over");
 }
 
 #[test]
@@ -468,13 +508,86 @@ fn an_unreachable_host_does_not_hide_the_primary_of_the_other_site() {
     let site = json!({"host": "127.0.0.2,127.0.0.1", "port": far.nodes[leader].pg_port});
     configure(&near, json!({"remote_site": site}));
     near.nodes[0].terminate();
-    far.run(leader, &["promote-cluster", "--force"]);
+    promote_without_source(&far.nodes[leader]);
     let node = &mut near.nodes[0];
-    let mark = node.log_mark();
     node.start();
-    eventually(PATIENCE, "a repeated check finds the primary", || {
-        node.logged_since(mark, "keeps failing: the other site has taken over")
+    await_blocked(node, "the other site has taken over");
+}
+
+#[test]
+fn a_standby_cluster_is_not_promoted_beside_a_source_that_is_not_fenced() {
+    let (mut near, mut far, leader) = pair(1);
+    let other = 1 - leader;
+    await_row(&far.nodes[other], 1);
+    for arguments in [&[][..], &["--primary-is-down"]] {
+        let refusal = promote(&far.nodes[leader], arguments).expect_err("split-brain");
+        assert!(refusal.contains("accepts writes"), "{refusal}");
+    }
+
+    // As `patronictl promote-cluster` does. The refusal outlasts the standby leader.
+    configure(&far, json!({"standby_cluster": null}));
+    await_status(&far, leader, (1, "WARNING"), "pgherd demote-cluster");
+    assert!(far.nodes[leader].terminate().success());
+    await_check(&far.nodes[other], "/standby-leader", 200);
+    near.nodes[0].sql("INSERT INTO far VALUES (2)");
+    await_row(&far.nodes[other], 2);
+
+    near.nodes[0].kill_node();
+    let refusal = promote(&far.nodes[other], &[]).expect_err("no evidence");
+    assert!(refusal.contains("--primary-is-down"), "{refusal}");
+    promote_without_source(&far.nodes[other]);
+    far.nodes[other].sql("INSERT INTO far VALUES (3)");
+}
+
+#[test]
+fn a_site_that_boots_without_its_link_stays_read_only_and_stops_once_it_is_superseded() {
+    let (mut near, far, links) = two_sites(1);
+    assert!(near.nodes[0].terminate().success());
+    // The source is demonstrably down, and has sent its shutdown checkpoint.
+    let source = json!({"port": near.nodes[0].pg_port});
+    configure(&far, json!({"standby_cluster": source}));
+    assert_eq!(promote(&far.nodes[0], &[]), Ok(()));
+
+    links.iter().for_each(Proxy::cut);
+    // Its next primary gets a higher timeline than the promoted site has.
+    near.keys().put("timeline", b"100", 0);
+    near.nodes[0].start();
+    await_blocked(&near.nodes[0], "may have taken over");
+    await_status(&near, 0, (2, "CRITICAL"), "promote-cluster");
+    // A false statement.
+    promote_without_source(&near.nodes[0]);
+    near.nodes[0].sql("INSERT INTO far VALUES (2)");
+
+    links.iter().for_each(Proxy::heal);
+    eventually(PATIENCE, "the superseded site stops", || {
+        (!is_writable(&near.nodes[0])).then_some(())
     });
+    await_blocked(&near.nodes[0], "has taken over");
+    let refusal = promote(&near.nodes[0], &["--primary-is-down"]).expect_err("split-brain");
+    assert!(refusal.contains("accepts writes"), "{refusal}");
+    links.iter().for_each(Proxy::cut);
+    assert!(near.nodes[0].terminate().success());
+    near.nodes[0].start();
+    await_blocked(&near.nodes[0], "has taken over");
+    far.nodes[0].sql("INSERT INTO far VALUES (3)");
+    let record = far.keys().get("site_role").expect("the key").json();
+    assert!(record["superseded_by"].is_null(), "{record}");
+}
+
+#[test]
+fn a_reboot_needs_no_other_site_and_a_blackout_needs_no_operator() {
+    let (mut near, _far, links) = two_sites(2);
+    let primary = near.await_primary();
+    near.run(primary, &["member", "drain", &near.nodes[1 - primary].name]);
+    links.iter().for_each(Proxy::cut);
+    near.nodes[primary].terminate();
+    near.nodes[primary].start();
+    assert_eq!(near.await_primary(), primary);
+
+    links.iter().for_each(Proxy::heal);
+    near.nodes.iter_mut().for_each(Node::kill_node);
+    near.nodes.iter_mut().for_each(Node::start);
+    near.nodes[near.await_primary()].sql("INSERT INTO far VALUES (2)");
 }
 
 #[test]

@@ -100,7 +100,7 @@ def test_a_lost_site_returns_without_becoming_writable(sites: tuple[MainSite, No
         for (receiver,) in far.query("SELECT pid FROM pg_stat_wal_receiver", host=str(far.home)):
             os.kill(receiver, signal.SIGTERM)
             wait_until("the WAL receiver exits", lambda: not Path(f"/proc/{receiver}").exists())
-    run(far, "promote-cluster", "--force")
+    run(far, "promote-cluster", "--primary-is-down", "--force")
     far.query("INSERT INTO written VALUES ('promoted')")
     logs = {node: server_log(node) for node in main.nodes}
     assert WRITABLE in logs[primary] and PROMOTED in server_log(far)

@@ -17,6 +17,7 @@ use pgherd_messages::postgres_operator::{OperatorCommand, StartOperation};
 use pgherd_messages::rotator::RotatorCommand;
 use pgherd_messages::slot_manager::AlignSlots;
 use pgherd_messages::sync_manager::AlignSync;
+use pgherd_types::site_record::SiteQuery;
 use pgherd_types::{
     DcsError, DcsResult, DcsWrite, Instant, MemberName, Now, OperationEnd, OperationTask, Settings,
     err,
@@ -121,6 +122,7 @@ impl Coordinator {
                 sent_at,
                 timeout,
             } => self.query_standby(member, server, sent_at, timeout, ctx),
+            Command::QuerySites { query, sent_at } => self.query_sites(query, sent_at, ctx),
             Command::Checkpoint => self.checkpoint(ctx),
             Command::RunTask(task) => self.run_task(task, ctx),
             Command::Reconnect => self.operate(OperatorCommand::ConnectToUpstream),
@@ -337,6 +339,19 @@ impl Coordinator {
                 },
                 ctx,
             );
+        });
+    }
+
+    /// The kernel repeats a query that gets no report.
+    fn query_sites(&self, query: SiteQuery, sent_at: Instant, ctx: &mut Context<Self>) {
+        let request = mailbox::request(&self.links.monitor, move |responder| {
+            MonitorCommand::QuerySites { query, responder }
+        });
+        let request = tokio::time::timeout(SiteQuery::TIMEOUT, request);
+        mailbox::after(ctx, request, move |result, coordinator, ctx| {
+            if let Ok(Ok(report)) = result {
+                coordinator.turn(Observation::SitesQueried { report, sent_at }, ctx);
+            }
         });
     }
 

@@ -88,6 +88,7 @@ pub(super) fn severity(reason: &Reason) -> log::Level {
         | Reason::PeersUnreadable { .. }
         | Reason::DataUnusable { .. }
         | Reason::WalLost { .. }
+        | Reason::BlockedByRemoteSite { .. }
         | Reason::BootstrapFailed
         | Reason::DataEmptyWhileLeading
         | Reason::InitializeIsGarbage => log::Level::Error,

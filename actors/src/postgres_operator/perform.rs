@@ -4,10 +4,10 @@ use crate::backup_keeper::on_thread;
 use pgherd_backup::{check_restore, run_restore_step, switch_wal};
 use pgherd_postgres::operations::unarchived_wal::{leave_copied_to_source, return_waiting};
 use pgherd_postgres::{
-    OperationControl, Outcome, Postgres, bootstrap, check_remote_site, check_slot_copy,
-    clone_by_basebackup, clone_from, clone_preferring_backup, compare_wal, copy_slots, follow,
-    free_full_volume, pre_promote, promote, restore, rewind, start_primary, start_replica,
-    stop_fast, stop_immediately,
+    OperationControl, Outcome, Postgres, bootstrap, check_slot_copy, clone_by_basebackup,
+    clone_from, clone_preferring_backup, compare_wal, copy_slots, follow, free_full_volume,
+    pre_promote, promote, restore, rewind, start_primary, start_replica, stop_fast,
+    stop_immediately,
 };
 use pgherd_types::{CloneMethods, Operation, OperationEnd, RestoreQuery, StopMode, TaskEnd};
 use pgherd_upgrade::{discard_staged_upgrade, run_upgrade_step, suspend_unprepared_archive};
@@ -109,12 +109,6 @@ async fn run(
         Operation::Follow { upstream } => follow(server, upstream.as_ref(), control).await,
         Operation::CheckSlotCopy { from, slots } => check_slot_copy(server, from, slots, control),
         Operation::CopySlots { from, slots } => copy_slots(server, from, slots, control).await,
-        Operation::CheckRemoteSite {
-            site,
-            system_id,
-            timeline,
-            was_promoted,
-        } => Ok(check_remote_site(server, site, (*system_id, *timeline), *was_promoted).await?),
         Operation::PrePromote => pre_promote(server, control),
         Operation::Promote {
             timeline,

@@ -40,6 +40,7 @@ pub use standby_cluster::StandbySection;
 pub use values::{bytes, flag, is_set, seconds};
 
 use findings::{Diagnostics, Section};
+use pgherd_types::site_record::SiteRole;
 use pgherd_types::{Error, Settings};
 use serde_json::{Map, Value};
 
@@ -51,6 +52,8 @@ pub struct DynamicConfig {
     pub settings: Settings,
     pub postgresql: PostgresqlSection,
     pub standby_cluster: Option<StandbySection>,
+    /// What the server publishes for other sites. It comes from the `site_role` key.
+    pub site_role: Option<SiteRole>,
     pub backup: BackupSchedule,
     pub analyze_after_promotion: bool,
     pub prewarm_standbys: bool,
@@ -63,6 +66,7 @@ impl Default for DynamicConfig {
             settings: Settings::default(),
             postgresql: PostgresqlSection::default(),
             standby_cluster: None,
+            site_role: None,
             backup: BackupSchedule::default(),
             analyze_after_promotion: false,
             prewarm_standbys: false,
@@ -74,6 +78,18 @@ impl DynamicConfig {
     /// Reads the first configuration, without a previous one.
     pub fn first(text: &str) -> Result<Self, NotAnObject> {
         read(text, &Self::default(), true).map(|checked| checked.config)
+    }
+
+    /// This configuration with a section `standby_cluster` that has been removed from it, but is
+    /// still in effect. The text includes the section, so that the cache file does too.
+    pub fn with_retained_source(&self, section: &str, all_pgherd: bool) -> Option<Self> {
+        let mut map = object(&self.text).ok()?;
+        let section = Value::Object(object(section).ok()?);
+        map.insert("standby_cluster".to_owned(), section);
+        let text = Value::Object(map).to_string();
+        let mut config = read(&text, self, all_pgherd).ok()?.config;
+        config.settings.standby_section = None;
+        Some(config)
     }
 }
 
@@ -117,6 +133,7 @@ pub fn read(text: &str, before: &DynamicConfig, all_pgherd: bool) -> Result<Chec
             None => PostgresqlSection::default(),
         },
         standby_cluster,
+        site_role: None,
         backup: backup::read(&document, &before.backup),
         analyze_after_promotion: document.flag(
             "analyze_after_promotion",

@@ -82,6 +82,10 @@ pub(crate) fn read(
             before.disk_stall_timeout,
         ),
         standby_cluster: standby_cluster.map(|section| section.remote.clone()),
+        standby_section: standby_cluster.and_then(|_| {
+            let section = document.get("standby_cluster").filter(|it| it.is_object());
+            (section.map(Value::to_string)).or_else(|| before.standby_section.clone())
+        }),
         remote_site: remote_site(document, before.remote_site.as_ref()),
         sync: sync(document, before.sync),
         offload_clones: document.flag(

@@ -75,7 +75,7 @@ pub fn decide(view: &View, now: Now) -> Decision {
         Situation::Race(cluster, running) => race::race(view, cluster, running, now),
         Situation::Following(cluster, running) => follow::follow(view, cluster, running, at),
     };
-    finish(view, now, remote_site::check_first(view, verdict, at))
+    finish(view, now, remote_site::enforce(view, verdict, at))
 }
 
 fn finish(view: &View, now: Now, verdict: Verdict) -> Decision {

@@ -7,6 +7,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
+use pgherd_types::site_record::SiteQuery;
 use pgherd_types::{
     DcsWrite, Instant, LeaseId, MemberName, NodeRequestResult, Operation, OperationId,
     OperationTask, PeerTarget, RequestId, SlotTarget, StatusKey, SyncApply,
@@ -67,6 +68,7 @@ pub struct Upkeep {
     pub verify_standbys: Option<(u64, Vec<PeerTarget>)>,
     /// Members whose PostgreSQL is queried for the same purpose, with its host and port.
     pub query_standbys: Vec<(MemberName, (String, u16))>,
+    pub query_sites: Option<SiteQuery>,
     /// Strict mode without a standby: commits wait.
     pub commits_wait: bool,
     /// The members from which to request failsafe acknowledgements, with the round number.

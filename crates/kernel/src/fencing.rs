@@ -30,6 +30,7 @@
 //! - The evidence that a successor needs: `state::fence_evidence`.
 //! - A hung disk, on which PostgreSQL cannot be killed: `leader::disk`.
 //! - Failsafe mode, and why a majority is not enough: `leader::failsafe`.
+//! - Two sites: `site_role`.
 //! - Maintenance mode: `lifecycle::maintenance`.
 //! - Leases in Consul and Kubernetes: `crates/types/src/observed_lease.rs`.
 //! - The guard process, and the rejected alternatives: `crates/guard/src/lib.rs`.

@@ -18,7 +18,8 @@
 //! - The interface: `node`, `observation`, `reason`, `explain`, `same_moment`, `simulation`.
 //! - The building blocks of a rule: `verdict`, `decision`, `steps`.
 //! - Questions that several rules share: `eligibility`, `lineage`, `cascade`, `registry`, `status`.
-//! - Features with rules of their own: `checkpoint`, `cluster_operation`, `standby_cluster`.
+//! - Features with rules of their own: `checkpoint`, `cluster_operation`, `standby_cluster`,
+//!   `site_role`.
 //!
 //! There are no dependency cycles between files; `tests/layers.rs` checks that.
 
@@ -52,6 +53,7 @@ mod report;
 mod same_moment;
 #[cfg(feature = "simulation")]
 pub mod simulation;
+mod site_role;
 mod situation;
 mod slots;
 mod standby_cluster;

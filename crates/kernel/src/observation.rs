@@ -8,6 +8,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use core::time::Duration;
+use pgherd_types::site_record::SiteReport;
 use pgherd_types::{
     Cluster, DcsError, DcsWrite, Disk, Error, Instant, LeaseGrant, LeaseId, Lsn, MemberName,
     NodeRequest, OperationEnd, OperationId, PauseResponse, PeerReport, PoolerSettings,
@@ -73,6 +74,12 @@ pub enum Observation {
         sent_at: Instant,
         /// `None` if the query failed.
         wal: Option<ServerWal>,
+    },
+    /// The result of [`crate::Command::QuerySites`].
+    SitesQueried {
+        report: SiteReport,
+        /// From the command.
+        sent_at: Instant,
     },
     OperationFinished {
         id: OperationId,

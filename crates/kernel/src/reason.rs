@@ -26,6 +26,8 @@ pub enum Reason {
     /// Before it starts a primary, the agent checks that the site in `remote_site` has not been
     /// promoted.
     CheckingRemoteSite,
+    /// The site in `remote_site` has taken over or may have, so this site has no primary.
+    BlockedByRemoteSite { cause: Error },
     /// The DCS is unreachable, so this node keeps its current role.
     DcsNotAccessible,
     /// An operation such as a start, stop, clone, rewind or promotion is running.

@@ -1,6 +1,6 @@
 //! Standby clusters: the holder of the leader lock replicates from another cluster, the other
 //! members replicate from it, and no member is promoted. The dynamic configuration selects the
-//! mode.
+//! mode, but a promotion also needs the approval of `site_role::promotion`.
 //!
 //! Elections work as usual, but the lock needs no fence because a standby acknowledges no commits.
 //!

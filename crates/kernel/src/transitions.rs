@@ -6,4 +6,5 @@ mod dispatched;
 mod leader_change;
 mod lock;
 mod observed;
+mod remote_site;
 mod server;

@@ -8,6 +8,7 @@ use crate::operator::validation;
 use crate::replica::replay_priority;
 use crate::report::history;
 use crate::report::member::{checkpoint_pending, member_doc};
+use crate::site_role::record;
 use crate::state::requests::TrackedRequest;
 use crate::state::update::ViewUpdate;
 use crate::sync::{SyncStep, Waiting, admission, duty, verification};
@@ -59,6 +60,7 @@ pub fn owed(view: &View, now: Now, verdict: &Verdict) -> (Upkeep, Option<Instant
     }
     owed.slots();
     owed.verify_standbys();
+    owed.site_role(now);
     owed.cluster_operation(verdict);
     owed.disks();
     if replay_priority::may_change(view, now.mono) {
@@ -100,6 +102,16 @@ impl<'v> UpkeepPlanner<'v> {
         self.upkeep.observe |= observe;
         if let Some(at) = next {
             self.wake(at);
+        }
+    }
+
+    fn site_role(&mut self, now: Now) {
+        if let Some(record) = record::change(self.view, now) {
+            self.write(DcsWrite::Site(Box::new(record)));
+        }
+        match record::query(self.view, self.now) {
+            Some((_, at)) if self.now < at => self.wake(at),
+            due => self.upkeep.query_sites = due.map(|(query, _)| query),
         }
     }
 

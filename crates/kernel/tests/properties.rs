@@ -234,6 +234,7 @@ fn cluster() -> impl Strategy<Value = Cluster> {
                 operation_revision: None,
                 config_history: None,
                 records: Default::default(),
+                site: Default::default(),
                 status_is_leaders: true,
                 failovers: Vec::new(),
                 index: ChangeIndex(1),

@@ -2,6 +2,7 @@
 
 use crate::responder::Responder;
 use actix::Message;
+use pgherd_types::site_record::{SiteQuery, SiteReport};
 use pgherd_types::{Result, Revision, ServerWal};
 
 #[derive(Message, Debug)]
@@ -21,6 +22,11 @@ pub enum MonitorCommand {
         server: (String, u16),
         timeout: std::time::Duration,
         responder: Responder<Result<ServerWal>>,
+    },
+    /// Queries the servers of other sites.
+    QuerySites {
+        query: SiteQuery,
+        responder: Responder<SiteReport>,
     },
 
     /// Changes the longest interval between two observations of PostgreSQL.

@@ -47,6 +47,7 @@ pub use data_dir::wal::segment_check::run_if_requested as check_restored_segment
 pub use data_dir::wal::wal_end::{WAL_SEARCH_TIMEOUT, wal_end, wal_end_on_disk};
 pub use observe::host_check::{Extent, HostCheck, HostResult, check_host, find_unlogged_tables};
 pub use observe::inspection::inspect;
+pub use observe::remote_site::query_sites;
 pub use observe::requirements::{REQUIREMENT_KINDS, missing_requirements};
 pub use observe::server_check::{ServerCheck, check_server};
 pub use observe::standby_clusters::watch_standby_clusters;
@@ -64,7 +65,6 @@ pub use operations::initdb::INITDB_FORBIDDEN;
 pub use operations::invalidate_slots::{begin as invalidate_slots, remove_released_wal};
 pub use operations::pg_rewind::REWIND_FORBIDDEN;
 pub use operations::promote::{forget_promotion, pre_promote, promote, promotion_is_unfinished};
-pub use operations::remote_site::check_remote_site;
 pub use operations::rewind::rewind;
 pub use operations::rewind_check::rewind_obstacles;
 pub use operations::roles::{change_passwords, complete as complete_roles};

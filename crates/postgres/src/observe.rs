@@ -8,7 +8,7 @@
 //! - A standby's position: `standby_wal_end`, `wal_timeline`, `replayed_timeline`,
 //!   `replay_past_fork`.
 //! - Other servers: `rewind_source`, `source_watch`, `source_hosts`, `standby_clusters`,
-//!   `leader_wal`, `inspection`.
+//!   `remote_site`, `leader_wal`, `inspection`.
 //! - Latent problems: `server_check`, `host_check`, `requirements`, `local_commits`,
 //!   `start_limits`.
 
@@ -24,6 +24,7 @@ pub(crate) mod lost_standbys;
 pub(crate) mod monitoring_row;
 pub(crate) mod receiver;
 pub(crate) mod recovery_parameters;
+pub(crate) mod remote_site;
 pub(crate) mod replay_past_fork;
 pub(crate) mod replay_stall;
 pub(crate) mod replayed_timeline;

@@ -6,7 +6,7 @@
 //! - Start: `start`, `spawn`, `start_failure`, `origins`, `full_volume`. `adopt` and `by_hand`
 //!   handle a server that pgherd has not started.
 //! - Standby: `follow`, `stop_receiving`, `unblock_replay`.
-//! - Promotion: `promote`, `first_checkpoint`, `analyze`, and `remote_site` for the other site.
+//! - Promotion: `promote`, `first_checkpoint`, `analyze`.
 //! - Stop: `shutdown_preparation`, `checkpoint`, `stop`, `shutdown_timer`, `crash_restart`, and
 //!   what delays it: `wal_receivers`, `waiting_workers`.
 //! - Rewind: `rewind`, `pg_rewind`, `single_user`, `source_files`, `rewind_check`, `compare_wal`.
@@ -35,7 +35,6 @@ pub(crate) mod pg_rewind;
 pub(crate) mod private_server;
 pub(crate) mod promote;
 pub mod ready_wal;
-pub(crate) mod remote_site;
 mod replica_plan;
 pub mod restored;
 mod resume_restore;

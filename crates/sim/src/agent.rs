@@ -320,6 +320,7 @@ impl World {
                 timeout,
                 ..
             } => self.query_standby(n, member, sent_at, timeout),
+            Command::QuerySites { query, sent_at } => self.query_sites(n, &query, sent_at),
             Command::Checkpoint => self.run_checkpoint(n),
             Command::Reconnect => self.schedule_connect(n, RECONNECT_DELAY_MS),
             Command::AlignSync {

@@ -739,6 +739,7 @@ impl World {
                         cluster.failover.as_ref().map(|key| key.mod_revision) == Some(*seen)
                     }
                     DcsWrite::Records(records) => records.revision == cluster.records.revision,
+                    DcsWrite::Site(record) => record.revision == cluster.site.revision,
                     DcsWrite::Operation(operation) => key::is_unchanged(cluster, operation),
                     DcsWrite::ChangeSystem(change) => {
                         ours && key::is_unchanged(cluster, &change.operation)

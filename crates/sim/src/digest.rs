@@ -83,6 +83,7 @@ impl Digest {
             }
             Command::ObservePostgres => self.text("observe"),
             Command::QueryStandby { member, .. } => self.text(member.as_str()),
+            Command::QuerySites { .. } => self.text("query sites"),
             Command::Checkpoint => self.text("checkpoint"),
             Command::Reconnect => self.text("reconnect"),
             Command::AlignSync { round, .. } => {
@@ -144,7 +145,6 @@ impl Digest {
             Operation::Bootstrap
             | Operation::Restore
             | Operation::StartPrimary
-            | Operation::CheckRemoteSite { .. }
             | Operation::PrePromote => {}
         }
     }

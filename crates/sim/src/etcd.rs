@@ -419,7 +419,12 @@ impl Etcd {
                 key::put_records(cluster, records);
                 true
             }
+            DcsWrite::Site(record) if record.revision == cluster.site.revision => {
+                crate::remote_site::put_record(cluster, record);
+                true
+            }
             DcsWrite::Records(_)
+            | DcsWrite::Site(_)
             | DcsWrite::ConfigHistory { .. }
             | DcsWrite::Operation(_)
             | DcsWrite::ChangeSystem(_) => false,
@@ -616,7 +621,7 @@ impl Etcd {
     ) -> bool {
         match write {
             DcsWrite::Records(records) => records.by_name == cluster.records.by_name,
-            DcsWrite::ConfigHistory { .. } => false,
+            DcsWrite::Site(_) | DcsWrite::ConfigHistory { .. } => false,
             DcsWrite::Operation(operation) => key::shows(cluster, operation),
             DcsWrite::ChangeSystem(change) => key::shows(cluster, &change.operation),
             DcsWrite::ClaimInitialize => {

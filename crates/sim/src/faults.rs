@@ -7,6 +7,7 @@ use crate::new_connections::{self, ConnectFailure};
 use crate::node::PeerAccess;
 use crate::poolers::Pooler;
 use crate::postgres::Proc;
+use crate::remote_site::SiteFault;
 use crate::store::{Store, StoreFault};
 use crate::sync_rep::SyncRep;
 use crate::world::{Ev, World};
@@ -183,6 +184,8 @@ pub enum Fault {
     SiteLost,
     /// The node's site is partitioned from the other sites and from etcd.
     SiteIsolated,
+    /// A fault that involves the cluster in `remote_site`.
+    TwoSites(SiteFault),
     /// A fault of Consul or Kubernetes.
     Store(StoreFault),
 }
@@ -342,6 +345,7 @@ impl Fault {
     pub fn name(self) -> String {
         match self {
             Self::Store(fault) => format!("{fault:?}"),
+            Self::TwoSites(fault) => format!("{fault:?}"),
             Self::NewConnections(how) => format!("NewConnections{how:?}"),
             _ => format!("{self:?}"),
         }
@@ -506,6 +510,7 @@ impl World {
             }
             Fault::EtcdCut | Fault::PeerCut | Fault::Isolation => self.cut(index, fault, n, over),
             Fault::SiteLost => self.lose_site(index, n, over),
+            Fault::TwoSites(fault) => return self.apply_site_fault(index, fault, over),
             Fault::SiteIsolated => self.isolate_site(index, n, over),
             Fault::StalledIsolation => {
                 self.cut(index, fault, n, over);

@@ -8,7 +8,7 @@
 //! - The DCS: `dcs`, `etcd`, `store`, `network`.
 //! - PostgreSQL: `postgres`, `server`, `storage`, `hot_standby`, `sync_rep`, `walsenders`, `slots`,
 //!   `archive`, `base_backup`.
-//! - Its users: `client`, `consumers`, `requests`, `remote`.
+//! - Its users: `client`, `consumers`, `requests`, `remote`, `remote_site`.
 //! - Faults: `faults`, `hangs`, `disks`, `disk_restore`, `dcs_rollback`, `foreign_receiver`,
 //!   `pod_deletion`.
 //! - Dedicated runs: `operations`, `disturbances`, `outages`, `slow_primary`, `slow_links`,
@@ -49,6 +49,7 @@ mod pod_deletion;
 pub mod poolers;
 pub mod postgres;
 pub mod remote;
+pub mod remote_site;
 pub mod requests;
 pub mod rng;
 pub mod scenario;

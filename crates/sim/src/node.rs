@@ -125,6 +125,8 @@ pub struct Agent {
     pub server_active_at: Option<Instant>,
     /// The text of the `config` key that was parsed last.
     pub parsed_config: Option<String>,
+    /// The `site_role` key had a source when it last existed.
+    pub has_retained_source: bool,
     /// The reason for the last decision.
     pub reason: Option<Reason>,
     /// For S8: the position with which it last requested the leader lock as a standby.
@@ -161,6 +163,7 @@ impl Agent {
             termination_at: 0,
             server_active_at: None,
             parsed_config: None,
+            has_retained_source: false,
             reason: None,
             elected_with: None,
             crashed_promotions: Vec::new(),

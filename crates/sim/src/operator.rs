@@ -181,9 +181,7 @@ impl World {
             Operation::Follow { upstream } => self.op_follow(n, id, upstream),
             Operation::CopySlots { from, slots } => self.op_copy_slots(n, &from, &slots),
             Operation::CheckSlotCopy { from, slots } => self.op_check_slot_copy(n, &from, &slots),
-            Operation::CheckRemoteSite { .. } | Operation::CompareWal { .. } => {
-                self.op_create(n, id, 1, 200)
-            }
+            Operation::CompareWal { .. } => self.op_create(n, id, 1, 200),
             Operation::PrePromote => {
                 let is_slow = self.random_failure(200);
                 self.op_create(n, id, 1, if is_slow { SLOW_PRE_PROMOTE_MS } else { 5 });
@@ -433,9 +431,7 @@ impl World {
             Operation::PrePromote if self.nodes[n].pre_promote_fails_until > self.now => {
                 self.op_ends(n, OperationEnd::Refused("pre_promote failed".into()));
             }
-            Operation::CheckRemoteSite { .. }
-            | Operation::PrePromote
-            | Operation::Follow { .. } => self.op_ends(n, OperationEnd::Done),
+            Operation::PrePromote | Operation::Follow { .. } => self.op_ends(n, OperationEnd::Done),
             Operation::Stop { .. } if self.nodes[n].pg.proc == Proc::Archiving => {}
             Operation::Stop { .. } if self.checkpointed_within(n, FAST_STOP_TIMEOUT_MS) => {
                 self.push(self.now + FAST_STOP_TIMEOUT_MS, Ev::OpStep { n, inc, id })
@@ -624,7 +620,6 @@ impl World {
             Operation::Bootstrap
             | Operation::Clone { .. }
             | Operation::Restore
-            | Operation::CheckRemoteSite { .. }
             | Operation::PrePromote
             | Operation::Upgrade(_)
             | Operation::PointInTime(_)
@@ -673,7 +668,6 @@ impl World {
                 Operation::Bootstrap
                 | Operation::Clone { .. }
                 | Operation::Restore
-                | Operation::CheckRemoteSite { .. }
                 | Operation::PrePromote
                 | Operation::CompareWal { .. }
                 | Operation::Rewind { .. },
@@ -749,7 +743,6 @@ fn describe(operation: &Operation) -> String {
                 from.member
             )
         }
-        Operation::CheckRemoteSite { .. } => "check of the other site".to_owned(),
         Operation::PrePromote => "pre_promote".to_owned(),
         Operation::Promote { timeline, .. } => format!("promotion to timeline {timeline}"),
         Operation::Stop {

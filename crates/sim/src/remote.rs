@@ -1,6 +1,6 @@
 //! The primary of the remote cluster that this cluster follows as a standby cluster. It is promoted
 //! from the most advanced data directory once every local server is stopped or in recovery, and it
-//! is shut down when this cluster is promoted. The remote cluster occasionally fails over and loses
+//! is demoted when this cluster is promoted. The remote cluster occasionally fails over and loses
 //! some WAL.
 
 use crate::postgres::{CHECKPOINT_BYTES, Data, Proc};
@@ -46,7 +46,7 @@ impl World {
         for n in 0..self.nodes.len() {
             self.disconnect_from_remote(n);
         }
-        self.change_config(|config| config.standby_cluster = on);
+        self.change_config(|config| (config.standby_cluster, config.lacks_section) = (on, false));
     }
 
     /// Advances the remote cluster: its initial promotion, writes and failovers.

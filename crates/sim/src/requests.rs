@@ -30,6 +30,8 @@ pub struct OperatorsConfig {
     /// Maintenance mode.
     pub pause: bool,
     pub standby_cluster: bool,
+    /// `standby_cluster` has been removed, although the source has not been demoted.
+    pub lacks_section: bool,
     /// `ttl`, if it has been changed.
     pub ttl_s: Option<u64>,
     /// The configuration of synchronous replication, if it has been changed.
@@ -115,9 +117,11 @@ impl World {
             pause,
             ttl_s,
             standby_cluster,
+            lacks_section,
             sync,
             slots,
         } = self.config;
+        let standby_cluster = standby_cluster && !lacks_section;
         let ttl = ttl_s.map_or_else(String::new, |ttl| format!(",\"ttl\":{ttl}"));
         let sync = sync.map_or_else(String::new, |sync| sync_settings::text(&sync));
         let slots = if slots { ",\"slots\":true" } else { "" };
@@ -147,14 +151,22 @@ impl World {
             _ => kernel.cluster()?,
         };
         let text = &cluster.config.as_ref().filter(|config| config.valid)?.text;
-        if agent.parsed_config.as_ref() == Some(text) {
+        let has_section = text.contains("\"standby_cluster\":true");
+        let was_standby_cluster = kernel.settings().standby_cluster.is_some();
+        let is_retained = match cluster.site.revision {
+            Some(_) => cluster.site.source.is_some(),
+            None => agent.has_retained_source,
+        };
+        agent.has_retained_source = is_retained;
+        let standby_cluster = (has_section || is_retained).then(remote::section);
+        if agent.parsed_config.as_ref() == Some(text)
+            && standby_cluster.is_some() == was_standby_cluster
+        {
             return None;
         }
         agent.parsed_config = Some(text.clone());
         let pause = is_paused(text);
-        let standby_cluster = text
-            .contains("\"standby_cluster\":true")
-            .then(remote::section);
+        let standby_section = has_section.then(|| "{}".to_owned());
         let sync = sync_settings::read(text).unwrap_or(self.setup.settings.sync);
         let ttl_s = text
             .split_once("\"ttl\":")
@@ -181,14 +193,16 @@ impl World {
         let known = (
             before.pause,
             before.ttl,
-            &before.standby_cluster,
+            (&before.standby_cluster, &before.standby_section),
             before.sync,
             &before.slots,
         );
-        (known != (pause, ttl, &standby_cluster, sync, &slots)).then(|| Settings {
+        let standby = (&standby_cluster, &standby_section);
+        (known != (pause, ttl, standby, sync, &slots)).then(|| Settings {
             pause,
             ttl,
             standby_cluster,
+            standby_section,
             sync,
             slots,
             ..before.clone()

@@ -154,7 +154,7 @@ impl Setup {
             .maybe_with_remote_site()
     }
 
-    /// That site is never promoted, so its check must not keep the cluster from a primary.
+    /// That site was never set up, so its check must not keep the cluster from a primary.
     fn maybe_with_remote_site(mut self) -> Self {
         self.settings.remote_site = (self.seed % 16 == 7).then(|| StandbyCluster {
             host: Some("far".to_owned()),

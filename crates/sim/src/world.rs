@@ -17,6 +17,7 @@ use crate::node::{Clock, Node, PeerAccess};
 use crate::operations::OperationRun;
 use crate::postgres::Proc;
 use crate::remote::Remote;
+use crate::remote_site::RemoteSite;
 use crate::rng::Rng;
 use crate::scenario::Setup;
 use crate::server::ExitKind;
@@ -354,6 +355,7 @@ pub struct World {
     pub backends: u32,
     pub batch_jobs: Vec<BatchJob>,
     pub remote: Remote,
+    pub remote_site: RemoteSite,
     pub foreign_receiver: Option<ForeignReceiver>,
     pub operation: OperationRun,
     pub ledger: Ledger,
@@ -422,6 +424,7 @@ impl World {
             backends: 0,
             batch_jobs: Vec::new(),
             remote: Remote::default(),
+            remote_site: RemoteSite::default(),
             foreign_receiver: None,
             operation: OperationRun::default(),
             ledger: Ledger::default(),
@@ -801,6 +804,7 @@ impl World {
         self.operator_tick();
         self.pod_deletion_tick();
         self.remote_ticks();
+        self.remote_site_tick();
         self.status_replies();
         self.slow_links_tick();
         self.foreign_receiver_tick();

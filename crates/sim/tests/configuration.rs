@@ -30,7 +30,8 @@ fn record_settings(values: &mut Values, settings: &Settings) {
     record!(values, Settings = settings;
         drawn: ttl, loop_wait, retry_timeout, maximum_lag_on_failover, primary_start_timeout, member_slots_ttl, use_slots,
             max_timelines_history, pause, primary_race_backoff, check_timeline, failsafe_mode, early_failover,
-            early_failover_timeout, disk_stall_timeout, standby_cluster, remote_site, dcs_outage_demote_early, offload_clones;
+            early_failover_timeout, disk_stall_timeout, standby_cluster, standby_section, remote_site,
+            dcs_outage_demote_early, offload_clones;
         nested: slots, sync, rewind;
         unread: primary_stop_timeout);
     record!(values, SlotSettings = slots; drawn: permanent, ignore, drop_unknown, wal_warning, consumers_wait, adopts;
@@ -51,6 +52,7 @@ fn settings_of(setup: &Setup) -> Settings {
     Settings {
         pause: has(Fault::Pause),
         standby_cluster: has(Fault::StandbyCluster).then(remote::section),
+        standby_section: has(Fault::StandbyCluster).then(String::new),
         ..setup.settings.clone()
     }
 }

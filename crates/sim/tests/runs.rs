@@ -214,6 +214,20 @@ fn voters_without_a_majority_take_over_without_a_violation() {
 }
 
 #[test]
+fn at_most_one_of_two_sites_accepts_writes() {
+    let summary = explore(1..201, 3, Setup::with_two_sites);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    let faults = pgherd_sim::remote_site::FAULTS.map(|it| format!("fault:{}", it.name()));
+    let expected = [
+        "happened:site superseded",
+        "happened:promotion of the site refused",
+        "reason:BlockedByRemoteSite",
+    ];
+    let missing = summary.missing(expected.into_iter().map(str::to_owned).chain(faults));
+    assert_eq!(missing, [""; 0]);
+}
+
+#[test]
 fn the_loss_or_isolation_of_a_site_violates_no_invariant() {
     let summary = explore(1..301, 3, Setup::with_sites);
     assert!(summary.failures.is_empty(), "{:#?}", summary.failures);

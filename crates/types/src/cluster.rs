@@ -1,5 +1,6 @@
 //! The cluster state stored in the DCS.
 
+use crate::site_record::SiteRecord;
 use crate::{
     ChangeIndex, ClusterOperation, FailoverKey, FailoverSummary, HistoryRow, LeaseId, Lsn, Member,
     MemberDoc, MemberName, MemberRecords, Revision, Role, ServerPhase, Settings, SyncSeen,
@@ -136,6 +137,8 @@ pub struct Cluster {
     pub operation_revision: Option<Revision>,
     /// `member_records`, a pgherd extension.
     pub records: MemberRecords,
+    /// `site_role`, a pgherd extension.
+    pub site: SiteRecord,
     /// On Kubernetes, the members whose Pods are being deleted.
     pub terminating: BTreeSet<MemberName>,
     /// On Kubernetes, all Pods of the cluster, including those without a running agent.

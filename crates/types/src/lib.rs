@@ -14,7 +14,7 @@
 //!   `failover`.
 //! - Cluster operations: `cluster_operation`, `member_change`, `restore`, `rolling_restart`,
 //!   `rotation`, `upgrade`.
-//! - Standby clusters: `standby_cluster`, `standby_cluster_report`.
+//! - Standby clusters: `standby_cluster`, `standby_cluster_report`, `site_record`.
 //! - Routing clients: `callback`, `pooler`, `virtual_ip`.
 
 pub mod address;
@@ -63,6 +63,7 @@ pub mod rolling_restart;
 pub mod rotation;
 pub mod settings;
 pub mod site;
+pub mod site_record;
 pub mod slot;
 pub mod standby_cluster;
 pub mod standby_cluster_report;

@@ -1,8 +1,6 @@
 //! Operations on PostgreSQL. Only one runs at a time.
 
-use crate::{
-    ControlData, Decoding, Error, Lsn, RestoreStep, SystemId, Timeline, UpgradeStep, Upstream,
-};
+use crate::{ControlData, Decoding, Error, Lsn, RestoreStep, Timeline, UpgradeStep, Upstream};
 use std::collections::BTreeMap;
 
 /// Identifies an operation. Numbers increase.
@@ -90,14 +88,6 @@ pub enum Operation {
         from: Upstream,
         slots: BTreeMap<String, Decoding>,
     },
-    /// Fails if the other site has a primary of this system. `timeline` is the latest one here.
-    CheckRemoteSite {
-        site: Upstream,
-        system_id: SystemId,
-        timeline: Timeline,
-        /// The last check has found one, so this one also fails if a server is unreachable.
-        was_promoted: bool,
-    },
     /// Run the `pre_promote` script, if there is one. Ends as [`OperationEnd::Refused`] if it
     /// fails.
     PrePromote,
@@ -144,7 +134,6 @@ impl Operation {
             Self::StartReplica { .. } => "starting as a secondary",
             Self::Follow { .. } => "changing primary_conninfo",
             Self::CopySlots { .. } | Self::CheckSlotCopy { .. } => "copying logical slots",
-            Self::CheckRemoteSite { .. } => "check of the other site",
             Self::PrePromote => "pre_promote",
             Self::Promote { .. } => "promote",
             Self::Stop { .. } => "stop",
@@ -166,7 +155,6 @@ impl Operation {
             Self::StartReplica { .. } => "standby startup",
             Self::Follow { .. } => "upstream change",
             Self::CopySlots { .. } | Self::CheckSlotCopy { .. } => "logical slot copy",
-            Self::CheckRemoteSite { .. } => "check of the other site",
             Self::PrePromote => "preparation for promotion",
             Self::Promote { .. } => "promote",
             Self::Stop { .. } => "PostgreSQL shutdown",

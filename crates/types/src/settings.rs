@@ -53,6 +53,9 @@ pub struct Settings {
     pub disk_stall_timeout: Duration,
     /// The leader follows the primary of another cluster, and no member is promoted.
     pub standby_cluster: Option<StandbyCluster>,
+    /// The section `standby_cluster` as JSON; `None` once it has been removed from the `config` key,
+    /// even while it is still in effect.
+    pub standby_section: Option<String>,
     /// The servers of another cluster, which may have been promoted in place of this one.
     pub remote_site: Option<StandbyCluster>,
     /// Synchronous replication.
@@ -132,6 +135,7 @@ impl Default for Settings {
             early_failover_timeout: Duration::ZERO,
             disk_stall_timeout: Duration::from_secs(30),
             standby_cluster: None,
+            standby_section: None,
             remote_site: None,
             sync: SyncSettings::default(),
             rewind: RewindPolicy::default(),

@@ -1,5 +1,6 @@
 //! The writes that a node makes to the DCS, each with its precondition.
 
+use crate::site_record::SiteRecord;
 use crate::{
     ClusterOperation, Error, FailoverKey, FailoverSummary, HistoryRow, LeaderKey, Lsn, MemberDoc,
     MemberName, MemberRecords, Revision, StatusKey, SyncNames, SystemId, Timeline,
@@ -64,6 +65,8 @@ pub enum DcsWrite {
     Operation(Box<ClusterOperation>),
     /// Write `member_records`, if the key is still at the revision in the value.
     Records(MemberRecords),
+    /// Write `site_role`, if the key is still at the revision in the value.
+    Site(Box<SiteRecord>),
     /// Write this JSON text to `config_history`, if the key is still at this revision.
     ConfigHistory {
         text: String,
@@ -93,6 +96,7 @@ impl DcsWrite {
             Self::Failsafe(_) => "failsafe",
             Self::ConfigHistory { .. } => "config_history",
             Self::Records(_) => MemberRecords::KEY,
+            Self::Site(_) => SiteRecord::KEY,
             Self::Operation(_) | Self::ChangeSystem(_) => "operation",
         }
     }

@@ -187,11 +187,10 @@ fn last_resort(observed: &Observed, conditions: &[Reported]) -> Option<String> {
         .cluster
         .failover_command(&observed.status.settings, &best.name);
     let hint = format!("if the primary is lost, accept possible data loss with {command}");
-    let has_other_site = observed.status.settings.remote_site.is_some();
-    let is_blocked = |it: &Reported| {
-        it.condition.id == "operation_failing" && (*it.member == best.name || has_other_site)
-    };
-    (observed.serving_leader().is_none() && !conditions.iter().any(is_blocked)).then_some(hint)
+    let is_failing =
+        |it: &Reported| it.condition.id == "operation_failing" && *it.member == best.name;
+    let is_blocked = conditions.iter().any(is_failing) || observed.is_blocked_by_remote_site();
+    (observed.serving_leader().is_none() && !is_blocked).then_some(hint)
 }
 
 fn is_asynchronous(member: &ObservedMember) -> bool {

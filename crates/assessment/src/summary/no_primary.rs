@@ -16,6 +16,8 @@ pub fn find(observed: &Observed, failover: &Verdict) -> Option<NoPrimary> {
     }
     let remedy = if settings.pause {
         format!("no member is promoted in maintenance mode, so {PROCEDURE}")
+    } else if observed.is_blocked_by_remote_site() {
+        "the other site has taken over or may have, so follow \"Bringing the failed site back\" in the manual".to_owned()
     } else if let Some(leader) = observed.leader().filter(|it| it.reported().is_some()) {
         let (name, source) = (leader.name(), leader.diagnostics());
         format!("{source} shows what {name} is waiting for; if the outage lasts, {PROCEDURE}")

@@ -105,6 +105,13 @@ impl<'a> Observed<'a> {
         self.status.settings.standby_cluster.is_some() && self.standbys().next().is_none()
     }
 
+    /// No failover can give this site a primary.
+    pub fn is_blocked_by_remote_site(&self) -> bool {
+        let mut reported = self.members.iter().filter_map(|it| it.extension());
+        self.cluster.site.superseded_by.is_some()
+            || reported.any(|it| it.reason.id == "BlockedByRemoteSite")
+    }
+
     pub fn leader_title(&self) -> &'static str {
         match self.status.settings.standby_cluster {
             Some(_) => "standby leader",

@@ -360,10 +360,8 @@ fn no_manual_failover_is_recommended_to_a_member_whose_operation_keeps_failing()
 }
 
 #[test]
-fn no_manual_failover_is_recommended_while_the_leader_may_be_checking_the_other_site() {
-    let failing =
-        json!({"id": "operation_failing", "severity": "warning", "cause": "", "remedy": ""});
-    let leader = json!({"state": "stopped", "pgherd": {"conditions": [failing]}});
+fn no_manual_failover_is_recommended_while_the_other_site_blocks_it() {
+    let leader = json!({"state": "stopped"});
     let mut case = Case::new().reports("pg1", leader);
     case.reasons = [("pg2", "LagTooLarge"), ("pg3", "LagTooLarge")];
     let recommends = |case: &Case| {
@@ -374,10 +372,7 @@ fn no_manual_failover_is_recommended_while_the_leader_may_be_checking_the_other_
             .contains("--candidate")
     };
     assert!(recommends(&case));
-    case.status.settings.remote_site = Some(pgherd_types::StandbyCluster {
-        host: Some("pg4".into()),
-        port: 5432,
-    });
+    case.reasons[0].1 = "BlockedByRemoteSite";
     assert!(!recommends(&case));
 }
 

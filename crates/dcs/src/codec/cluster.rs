@@ -3,6 +3,7 @@
 use super::member::decode_member;
 use super::{Complaint, Faults, failovers, manual, scalars};
 use crate::Layout;
+use pgherd_types::site_record::SiteRecord;
 use pgherd_types::{
     ChangeIndex, Cluster, ConfigKey, Error, LeaderKey, LeaseId, Lsn, Member, MemberName,
     MemberRecords, Revision, TimelineCause, TimelineOrigin,
@@ -86,6 +87,7 @@ pub fn cluster(layout: &Layout, revision: i64, keys: &[KeyValue]) -> (Cluster, V
                 cluster.operation_revision = Some(revision);
             }
             b"member_records" => cluster.records = records(kv, &mut faults),
+            b"site_role" => cluster.site = site(kv, &mut faults),
             b"failsafe" => cluster.failsafe = manual::failsafe(&kv.value, &mut faults),
             other => {
                 if let Some(name) = name_in_member_key(other) {
@@ -130,7 +132,8 @@ fn legacy_recovery(cluster: &Cluster) -> Option<TimelineOrigin> {
 /// True if [`cluster`] decodes this key, which is named without the cluster's prefix.
 pub(crate) fn is_known_key(name: &str) -> bool {
     const NAMES: &str = "initialize leader status optime/leader history failover_history timeline \
-                         config failover sync operation failsafe member_records config_history";
+                         config failover sync operation failsafe member_records site_role \
+                         config_history";
     NAMES.split(' ').any(|it| it == name) || name_in_member_key(name.as_bytes()).is_some()
 }
 
@@ -182,6 +185,15 @@ fn records(kv: &KeyValue, faults: &mut Faults) -> MemberRecords {
     MemberRecords {
         by_name: parsed.unwrap_or_default(),
         revision: Some(Revision::new(kv.mod_revision)),
+    }
+}
+
+fn site(kv: &KeyValue, faults: &mut Faults) -> SiteRecord {
+    let parsed = serde_json::from_slice(&kv.value)
+        .inspect_err(|error| faults.add(format!("not the role of a site ({error}): ignored")));
+    SiteRecord {
+        revision: Some(Revision::new(kv.mod_revision)),
+        ..parsed.unwrap_or_default()
     }
 }
 

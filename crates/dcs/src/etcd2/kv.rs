@@ -50,6 +50,7 @@ impl Etcd2 {
             | DcsWrite::SetFailover { .. }
             | DcsWrite::Operation(_)
             | DcsWrite::Records(_)
+            | DcsWrite::Site(_)
             | DcsWrite::ConfigHistory { .. }
             | DcsWrite::ClearFailover { .. } => {
                 return self.operators_write(&write, deadline).await;
@@ -90,6 +91,7 @@ impl Etcd2 {
             | DcsWrite::SetFailover { .. }
             | DcsWrite::Operation(_)
             | DcsWrite::Records(_)
+            | DcsWrite::Site(_)
             | DcsWrite::ConfigHistory { .. }
             | DcsWrite::ClearFailover { .. } => self.operators_write(&write, deadline).await,
         }

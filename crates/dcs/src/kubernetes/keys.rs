@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 pub(super) type Patch = Map<String, Value>;
 
 /// The keys that are stored verbatim: the key, its object and its annotation.
-const VERBATIM: [(&str, Id, &str); 10] = [
+const VERBATIM: [(&str, Id, &str); 11] = [
     ("leader", Id::Leader, record::LEADER),
     ("failsafe", Id::Leader, "failsafe"),
     ("timeline", Id::Leader, "pgherdTimeline"),
@@ -21,6 +21,7 @@ const VERBATIM: [(&str, Id, &str); 10] = [
     ("history", Id::Config, "history"),
     ("operation", Id::Config, "pgherdOperation"),
     ("config_history", Id::Config, "pgherdConfigHistory"),
+    ("site_role", Id::Config, "pgherdSiteRole"),
     ("member_records", Id::Config, "pgherdRecords"),
 ];
 /// The other keys are JSON objects with one annotation for each field.

@@ -13,6 +13,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::early::{ContactMember, PollMembers, RequestFencingVotes};
+use pgherd_types::site_record::SiteQuery;
 use pgherd_types::{
     DcsWrite, Instant, LeaseGrant, LeaseId, Lsn, MemberName, NodeRequestResult, Operation,
     OperationId, OperationTask, PeerTarget, Reach, RequestId, RevisionGuard, Server, SlotTarget,
@@ -72,6 +73,11 @@ pub enum Command {
         server: (String, u16),
         sent_at: Instant,
         timeout: Duration,
+    },
+    /// Query the servers of other sites.
+    QuerySites {
+        query: SiteQuery,
+        sent_at: Instant,
     },
     /// Run a checkpoint in preparation for a shutdown. The driver must report its end, and abandon
     /// it if it makes no progress.
@@ -164,6 +170,7 @@ pub(super) fn list(view: &View, action: Action, upkeep: Upkeep, now: Instant) ->
         sync,
         verify_standbys,
         query_standbys,
+        query_sites,
         commits_wait: _,
         failsafe,
         early,
@@ -193,6 +200,10 @@ pub(super) fn list(view: &View, action: Action, upkeep: Upkeep, now: Instant) ->
                 timeout: SERVER_QUERY_TIMEOUT,
             }),
     );
+    commands.extend(query_sites.map(|query| Command::QuerySites {
+        query,
+        sent_at: now,
+    }));
     commands.extend(writes.into_iter().map(|write| of_write(view, write)));
     commands.extend(repair_config.then_some(Command::RepairConfig));
     commands.extend(observe.then_some(Command::ObservePostgres));

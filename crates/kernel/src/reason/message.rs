@@ -36,6 +36,7 @@ impl Reason {
                         certificates"
             ),
             Self::CheckingRemoteSite => err!("checking whether the other site has been promoted"),
+            Self::BlockedByRemoteSite { cause } => cause.clone(),
             Self::MemberRemoved => err!(
                 "this member has been removed from the cluster, so PostgreSQL stays stopped",
                 hint = "disable pgherd on this machine, or readmit it with pgherd member undrain"

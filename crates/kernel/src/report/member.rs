@@ -325,7 +325,6 @@ pub fn phase(view: &View) -> ServerPhase {
             | Operation::CompareWal { .. }
             | Operation::CopySlots { .. }
             | Operation::CheckSlotCopy { .. }
-            | Operation::CheckRemoteSite { .. }
             | Operation::Upgrade(_)
             | Operation::PointInTime(_),
         )

@@ -1,6 +1,7 @@
 //! The problems that the view shows. The coordinator raises a condition for each.
 
 use crate::report::slow_network;
+use crate::site_role::{clearance, promotion};
 use crate::state::requests::{LEASE, LOCK, RELEASE};
 use crate::state::server_history::TimedState;
 use crate::{Reason, View, steps};
@@ -41,7 +42,9 @@ fn publishable(
     let found = [
         (
             "server",
-            trouble(view, reason)
+            clearance::trouble(view, now)
+                .or_else(|| promotion::trouble(view, now))
+                .or_else(|| trouble(view, reason))
                 .or_else(|| dcs_trouble(view, now))
                 .or_else(|| server_trouble(view.serving()?))
                 .or_else(|| warm_standby(view, now)),

@@ -40,14 +40,7 @@ impl View {
         }
         self.lock_read(&cluster, now);
         self.records_read(&cluster.records);
-        // A member key can survive a power loss, so only the local server proves that there is a primary.
-        let has_primary = cluster.running_primary().is_some()
-            && self
-                .serving()
-                .is_some_and(|it| it.streaming || !it.in_recovery);
-        if has_primary || self.settings.standby_cluster.is_some() {
-            self.remote_site.clear(now);
-        }
+        self.site_read(&cluster, now);
         self.members_read(&cluster, now);
         self.replica_address
             .cluster_read(&cluster, &self.me.replica_ips, now);

@@ -195,6 +195,9 @@ impl View {
         for (member, _) in &upkeep.query_standbys {
             self.sync.identities.server_query_sent(&member.into(), now);
         }
+        if upkeep.query_sites.is_some() {
+            self.remote_site.query_sent_at = Some(now);
+        }
         if upkeep.repair_config {
             self.requests.config = Some(TrackedRequest::new((), now));
         }

@@ -23,6 +23,7 @@ impl View {
         if let Some(cluster) = self.cluster.get() {
             self.unreplicated.check_key(cluster, &self.me.name);
         }
+        self.note_site_role(now.mono);
         self.note_restart_turn();
         self.note_operation_progress(now.mono);
         if self.unmanaged.is_some() {
@@ -74,6 +75,9 @@ impl View {
             } => {
                 self.requests.standby_queried_at = Some(now);
                 verification::queried(self, &member, wal, sent_at);
+            }
+            Observation::SitesQueried { report, sent_at } => {
+                self.sites_queried(report, sent_at, now)
             }
             Observation::SyncAligned { round, ok } => {
                 if let Some((_, request)) = self.requests.sync.as_mut().filter(|(r, _)| *r == round)

@@ -254,10 +254,6 @@ impl View {
                 self.lineage.compared(operation.clone(), *result)
             }
             (Operation::Upgrade(step), end) => self.upgrade_step_finished(step, end, now),
-            (Operation::CheckRemoteSite { .. }, OperationEnd::Done) => self.remote_site.clear(now),
-            (Operation::CheckRemoteSite { .. }, OperationEnd::Failed(_)) => {
-                self.remote_site.is_promoted = true
-            }
             (Operation::CheckSlotCopy { .. }, end) => self.slots.copy_checked(end, now),
             (Operation::CopySlots { .. }, end) => self.slots.copy_ended(end),
             (Operation::PrePromote, OperationEnd::Done) => {

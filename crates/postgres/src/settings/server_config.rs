@@ -7,6 +7,7 @@ use pgherd_conditions::FindingSet;
 use pgherd_dynamic_config::{
     DynamicConfig, Networks, Overlay, Parameters, RoleClass, Scripts, StandbySection,
 };
+use pgherd_types::site_record::SiteRole;
 use pgherd_types::{Error, Settings, SyncMode, err};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -109,6 +110,9 @@ impl ServerConfig {
             && let Some(value) = parameters.get_mut("restart_after_crash")
         {
             "on".clone_into(value);
+        }
+        if let Some(role) = dynamic.site_role {
+            parameters.insert(SiteRole::PARAMETER.to_owned(), role.to_string());
         }
         parameters.retain(|name, _| !is_controlled(name));
         parameters.insert(

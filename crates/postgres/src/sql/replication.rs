@@ -8,6 +8,7 @@ use crate::server::session::{STATEMENT_TIMEOUT, login, own_replication_address};
 use pgherd_sql_client::connection::{Address, CONNECT_TIMEOUT, Connected, Driver, connect};
 use pgherd_sql_client::error::{SqlError, within};
 use pgherd_sql_client::startup::Walsender;
+use pgherd_types::site_record::{SiteRole, SiteSample};
 use pgherd_types::{Lsn, ServerWal, SystemId, Timeline, err};
 use std::time::Duration;
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
@@ -92,6 +93,12 @@ impl Replication {
         wal().ok_or_else(|| SqlError::Unreachable(err!("invalid response to IDENTIFY_SYSTEM")))
     }
 
+    async fn show(&mut self, parameter: &str) -> Result<String, SqlError> {
+        let row = self.query(&format!("SHOW {parameter}")).await?;
+        let value = row.as_ref().and_then(|it| it.get(0));
+        Ok(value.unwrap_or_default().to_owned())
+    }
+
     /// The first row of the response.
     async fn query(&mut self, command: &str) -> Result<Option<SimpleQueryRow>, SqlError> {
         let messages = tokio::select! {
@@ -125,6 +132,33 @@ pub async fn wal_of(
     let address = Address::Tcp(host, port);
     let query = async { connect_to(server, &address).await?.wal().await };
     within(timeout, "response to IDENTIFY_SYSTEM", query).await
+}
+
+/// The state of a server at another site that rejects the superuser.
+pub(crate) async fn site_sample(
+    server: &Postgres,
+    host: &str,
+    port: u16,
+) -> Result<SiteSample, SqlError> {
+    let mut connection = connect_to(server, &Address::Tcp(host.to_owned(), port)).await?;
+    let wal = connection.wal().await?;
+    let in_recovery = match connection.show("in_hot_standby").await {
+        // Before PostgreSQL 14.
+        Err(error) if error.is_refusal() => connection.show("transaction_read_only").await?,
+        shown => shown?,
+    };
+    let role = match connection.show(SiteRole::PARAMETER).await {
+        Err(error) if error.is_refusal() => None,
+        shown => SiteRole::parse(&shown?),
+    };
+    Ok(SiteSample {
+        system_id: wal.system_id,
+        cluster_name: connection.show("cluster_name").await?,
+        in_recovery: in_recovery == "on",
+        timeline: wal.timeline,
+        position: wal.flushed,
+        role,
+    })
 }
 
 /// The end of the WAL on another member's server, and the history file of its timeline.

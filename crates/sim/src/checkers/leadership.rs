@@ -59,7 +59,8 @@ impl World {
 
     fn has_eligible_member(&self, is_ready: impl Fn(usize) -> bool) -> bool {
         let free = self.lock_is_free() && self.etcd.frozen_until <= self.now;
-        let ordinary = !self.config.pause && !self.config.standby_cluster;
+        let ordinary =
+            !self.config.pause && !self.config.standby_cluster && !self.awaits_other_site();
         if !free || !ordinary || self.primary_is_alive() {
             return false;
         }

@@ -445,12 +445,9 @@ fn a_check_of_the_other_site_does_not_restart_the_wait_for_a_successor() {
     });
     let decision = decide(&view, now);
     assert_eq!(decision.reason.id(), "CheckingRemoteSite");
-    let Action::Start { id, .. } = decision.role else {
-        panic!("{decision:?}")
-    };
     view.dispatched(&decision, now);
-    let end = OperationEnd::Done;
-    view.apply(crate::Observation::OperationFinished { id, end }, now);
+    let (report, sent_at) = (Default::default(), now.mono);
+    view.apply(crate::Observation::SitesQueried { report, sent_at }, now);
     probed_at(&mut view, 60_000);
     assert_eq!(name_of(&decide(&view, now).role), "Start StartPrimary");
 }
