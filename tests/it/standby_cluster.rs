@@ -578,7 +578,9 @@ fn a_site_that_boots_without_its_link_stays_read_only_and_stops_once_it_is_super
 fn a_reboot_needs_no_other_site_and_a_blackout_needs_no_operator() {
     let (mut near, _far, links) = two_sites(2);
     let primary = near.await_primary();
-    near.run(primary, &["member", "drain", &near.nodes[1 - primary].name]);
+    // The standby cannot take over, so the member that reboots has to.
+    let standby = &near.nodes[1 - primary].name;
+    near.run(primary, &["member", "drain", standby, "--allow-degraded"]);
     links.iter().for_each(Proxy::cut);
     near.nodes[primary].terminate();
     near.nodes[primary].start();

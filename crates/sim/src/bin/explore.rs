@@ -36,7 +36,7 @@ const OPERATIONS_COVERAGE_MIN_SEEDS: u64 = 1000;
 /// How many seeds are listed for each exemption, so that its use can be traced.
 const LISTED_SEEDS: usize = 20;
 
-const USAGE: &str = "usage: explore --seeds N [--from S] [--failures N] [--operations | --disturbances | --outages | --slow | --workload | --store NAME | --mutant NAME | --like NAME] | --seed X [..] | --scenario FILE";
+const USAGE: &str = "usage: explore --seeds N [--from S] [--failures N] [--operations | --disturbances | --outages | --slow | --two-sites | --workload | --store NAME | --mutant NAME | --like NAME] | --seed X [..] | --scenario FILE";
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -73,7 +73,9 @@ fn main() {
     let outages = arguments.iter().any(|it| it == "--outages");
     let workload = arguments.iter().any(|it| it == "--workload");
     let slow = arguments.iter().any(|it| it == "--slow");
-    let is_focused = disturbances || outages || slow || workload || injected.or(like).is_some();
+    let two_sites = arguments.iter().any(|it| it == "--two-sites");
+    let is_focused =
+        disturbances || outages || slow || two_sites || workload || injected.or(like).is_some();
     if operations && (store != Store::Etcd || is_focused) {
         usage_error("--operations with another kind of run");
     }
@@ -84,6 +86,7 @@ fn main() {
         (None, None) if disturbances => Setup::disturbed(seed),
         (None, None) if outages => Setup::with_outage(seed),
         (None, None) if slow => Setup::with_slow_primary(seed),
+        (None, None) if two_sites => Setup::with_two_sites(seed),
         (None, None) if workload => Setup::draw(seed).with_workload().on(store),
         (None, None) => Setup::draw(seed).on(store),
     };
@@ -145,7 +148,8 @@ fn check_options(arguments: &[String]) {
                 println!("{USAGE}");
                 std::process::exit(0);
             }
-            "--operations" | "--disturbances" | "--outages" | "--slow" | "--workload" => {}
+            "--operations" | "--disturbances" | "--outages" | "--slow" | "--two-sites"
+            | "--workload" => {}
             "--seeds" | "--from" | "--failures" | "--seed" | "--store" | "--mutant" | "--like"
             | "--scenario" => {
                 if arguments.next().is_none() {
