@@ -91,9 +91,7 @@ fn two_sites(members: usize) -> (Cluster, Cluster, [Proxy; 2]) {
     }
     await_standby_cluster(primary, "streaming", "ok");
     eventually(PATIENCE, "the standby cluster is known", || {
-        let Some(record) = near.keys().get("site_role") else {
-            return Some(());
-        }; // BASELINE
+        let record = near.keys().get("site_role")?;
         record.json()["known_hosts"].get("127.0.0.1").map(drop)
     });
     (near, far, links)
@@ -507,11 +505,16 @@ fn an_unreachable_host_does_not_hide_the_primary_of_the_other_site() {
     let (mut near, far, leader) = pair(1);
     let site = json!({"host": "127.0.0.2,127.0.0.1", "port": far.nodes[leader].pg_port});
     configure(&near, json!({"remote_site": site}));
+    enable_rewind(&near);
     near.nodes[0].terminate();
     promote_without_source(&far.nodes[leader]);
     let node = &mut near.nodes[0];
     node.start();
     await_blocked(node, "the other site has taken over");
+
+    near.run(0, &["demote-cluster", "--force"]);
+    far.nodes[far.await_primary()].sql("INSERT INTO far VALUES (2)");
+    await_row(&near.nodes[0], 2);
 }
 
 #[test]

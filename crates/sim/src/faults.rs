@@ -918,6 +918,7 @@ impl World {
             Fault::StandbyCluster => self.set_standby_cluster(false),
             Fault::NodeDeath
             | Fault::SiteLost
+            | Fault::TwoSites(SiteFault::Replaced)
             | Fault::Reboot
             | Fault::DataLoss
             | Fault::AgentDeath

@@ -7,7 +7,8 @@
 //! scenario. `--store consul` or `--store kubernetes` runs the seeds on that store. `--operations`
 //! runs rolling restarts and major upgrades; `--like RestoredTimelineIgnored` runs restores.
 //! `--disturbances` runs single faults on all stores. `--outages` runs failures of a busy primary, and
-//! `--workload` adds the workload to every random run.
+//! `--workload` adds the workload to every random run. `--two-sites` runs a cluster whose standby
+//! cluster is cut off or promoted.
 
 use pgherd_sim::checkers::exemptions::Baseline;
 
