@@ -144,6 +144,7 @@ def render(trials: Sequence[Trial], arguments: argparse.Namespace) -> str:
         "",
         "- Failover, restart: the primary was replaced or restarted, which terminates its sessions.",
         "- Unreplicated: some commits were acknowledged without a synchronous standby.",
+        "- pgherd is in strict mode with three databases, and has `--without-standby continue` with two. Patroni is not in strict mode.",
     ]
     if all(impact.lost_commits == 0 and not impact.operator_needed for trial in trials if (impact := trial.impact())):
         lines.append("- No acknowledged commit was lost, and every cluster recovered without an operator.")

@@ -3,10 +3,12 @@
 //! change, and waits for the result. It makes no decisions: the leader and the candidates act on
 //! the key. `failover` (with `await_leader`) handles switchover and failover, `config` (with
 //! `merge`) the dynamic configuration, and `operation` rolling restarts and major upgrades.
+//! `history` and `growth` are the leader's own work on the dynamic configuration.
 
 mod await_leader;
 mod config;
 mod failover;
+mod growth;
 mod history;
 mod merge;
 mod operation;
@@ -76,6 +78,7 @@ impl Actor for ClusterRequests {
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(MAILBOX_CAPACITY);
         pgherd_process::task::spawn(history::watch(self.access.clone()));
+        pgherd_process::task::spawn(growth::watch(self.access.clone()));
     }
 }
 

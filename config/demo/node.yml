@@ -18,6 +18,7 @@ bootstrap:
     ttl: 30                   # the default; early failover does not wait for it
     maximum_lag_on_failover: 1048576
     synchronous_mode: true    # acknowledged commits survive the loss of the primary
+    synchronous_mode_strict: true   # commits wait while no standby is available
     postgresql:
       use_slots: true
       parameters:

@@ -7,6 +7,10 @@ imagePullSecrets: []
 # Each member needs a node of its own.
 replicas: 3
 
+# What commits do while no standby is available: `wait`, or `continue` on the primary alone. Required
+# for two replicas. If it is empty, a new cluster waits, and an existing one keeps its mode.
+withoutStandby: ""
+
 # The memory limit, in Mi or Gi, determines PostgreSQL's memory settings. A CPU limit would throttle
 # the agent together with a busy PostgreSQL.
 resources:

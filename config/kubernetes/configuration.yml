@@ -36,6 +36,8 @@ data:
       # Applies to a new cluster only. Change it later with `pgherd edit-config`.
       dcs:
         synchronous_mode: quorum
+        # Commits wait while no standby is available.
+        synchronous_mode_strict: true
         # The primary stays writable while the API server is unavailable.
         failsafe_mode: true
         failover_consumer_slots: true

@@ -16,7 +16,7 @@ from harness.node import Node
 from harness.products import Product
 from harness.wait import wait_until
 
-# The number of databases. `init` selects mode `quorum` for three, and mode `on` with a witness for two.
+# The number of databases. Three are in strict mode `quorum`. Two have a witness and mode `on`, and continue without a standby.
 LAYOUTS = {"quorum": 3, "witness": 2}
 # For tests that wait for a lease to expire, or for a deadline that depends on `ttl`.
 SHORT_TTL = {"ttl": 10, "loop_wait": 2, "retry_timeout": 3}

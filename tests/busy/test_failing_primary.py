@@ -29,7 +29,8 @@ def shared_memory_files(node: Node) -> set[Path]:
 
 @variants()
 def test_a_hung_primary_yields_to_a_synchronous_standby_that_lags(cluster) -> None:
-    primary = cluster.bootstrap(**SHORT_TTL)
+    # In strict mode, the blocked replication alone would cause a failover.
+    primary = cluster.bootstrap(**SHORT_TTL, synchronous_mode_strict=False)
     standbys = cluster.others(primary)
     # The load does not commit, so the standbys still have every acknowledged commit.
     bulk_load = f"CREATE TABLE bulk AS SELECT repeat('x', 1000) FROM generate_series(1, {LAG_BYTES // 1000})"

@@ -27,9 +27,16 @@ def managed_products(pgherd: Product, databases: int) -> list[Product]:
     return [pgherd] * databases + ([witness_of(pgherd)] if databases == 2 else [])
 
 
-def layout_options(databases: Sequence[Node], witness: Host | None) -> list[str]:
+def layout_options(databases: Sequence[Node], witness: Host | None, options: Sequence[str]) -> list[str]:
+    """Two databases continue without a standby, unless `options` has another choice."""
     members = ",".join(f"{node.name}={node.address}" for node in databases)
-    return ["--members", members, *(["--witness", f"n{len(databases) + 1}={witness.address}"] if witness else [])]
+    needs_choice = len(databases) == 2 and not {"--async", "--without-standby"} & set(options)
+    return [
+        "--members", members,
+        *(["--witness", f"n{len(databases) + 1}={witness.address}"] if witness else []),
+        *(["--without-standby", "continue"] if needs_choice else []),
+        *options,
+    ]
 
 
 def run_init(pgherd: Product, node: Node, options: Sequence[str], token: str = "") -> tuple[Config, str]:
@@ -52,9 +59,9 @@ class InitCluster(ManagedNetworkCluster):
         """`sites` has the site of each machine, or is empty."""
         super().__init__(home, managed_products(pgherd, databases), {}, network)
         first, *others = self.machines
-        layout = layout_options(self.nodes, self.witnesses[0].host if self.witnesses else None)
+        layout = layout_options(self.nodes, self.witnesses[0].host if self.witnesses else None, options)
         site = {node: ["--site", sites[index]] if sites else [] for index, node in enumerate(self.machines)}
-        config, token = run_init(pgherd, first, ["--scope", self.scope, "--memory", MEMORY, *layout, *options, *site[first]])
+        config, token = run_init(pgherd, first, ["--scope", self.scope, "--memory", MEMORY, *layout, *site[first]])
         self.dynamic = config["bootstrap"]["dcs"]
         self._generated = {first: config} | {node: run_init(pgherd, node, ["--join", *site[node]], token)[0] for node in others}
 
@@ -83,6 +90,6 @@ class PatroniInitCluster(NetworkCluster):
         super().__init__(home, [patroni] * databases, dynamic, network, etcd_members=0)
         witness = self.add_host("n3", 3) if databases == 2 else None
         self.etcd = Etcd(home, [node.host for node in self.nodes] + ([witness] if witness else []))
-        generated, _ = run_init(pgherd, self.nodes[0], [*layout_options(self.nodes, witness), *options])
+        generated, _ = run_init(pgherd, self.nodes[0], layout_options(self.nodes, witness, options))
         self.dynamic = dynamic | generated["bootstrap"]["dcs"] | {"postgresql": dynamic["postgresql"]}
         self.dynamic["ttl"] = max(self.dynamic["ttl"], PATRONI_MIN_TTL)

@@ -279,5 +279,6 @@ LOCKED_BULK_LOAD = Scenario(
 )
 LATE_SURVIVOR = Scenario(
     "late_survivor", f"failover; the survivor does not connect, and the checkpoint takes {PROMOTION_CHECKPOINT_S} s", _fail_over_without_standby,
+    init_options=("--without-standby", "continue"),
 )
 STOP_BEHIND_LOAD = Scenario("stop_behind_load", f"asynchronous, {LINK_MBIT} Mbit/s: the agent stops after a bulk load", _stop_behind_load, ("--async",))

@@ -90,7 +90,8 @@ def test_a_witness_a_failed_run_and_a_reinstalled_first_member(ansible: ControlN
     servers = pg1, pg2, witness = [ansible.provision(new_server(number)) for number in (1, 2, 3)]
     del ansible.inventory["pgherd"]["children"]["databases"]["hosts"]["pg3"]
     ansible.add_host("witnesses", witness)
-    ansible.variables["pgherd_clusters"] = {scope: {"members": ["pg1", "pg2"], "witness": "pg3", "options": {"memory": "512MB"}} for scope in SCOPES}
+    options = {"memory": "512MB", "without_standby": "continue"}
+    ansible.variables["pgherd_clusters"] = {scope: {"members": ["pg1", "pg2"], "witness": "pg3", "options": options} for scope in SCOPES}
 
     pg2.check("mkdir /etc/pgherd && echo 'scope: shop' >/etc/pgherd/pgherd.yml")
     run = ansible.run()

@@ -95,7 +95,7 @@ def test_a_witness_waits_for_a_volume_that_is_mounted_manually(server: Server) -
     volume = Volume(server, "store", "/store")
     volume.create("noauto")
     server.check("apt-get install -y etcd-server ./pgherd_*.deb")
-    server.check("pgherd init --members a=10.0.0.2,b=10.0.0.3 --witness pg1=10.0.0.1 --store-dir /store/etcd; systemctl enable --now pgherd-witness")
+    server.check("pgherd init --members a=10.0.0.2,b=10.0.0.3 --witness pg1=10.0.0.1 --without-standby wait --store-dir /store/etcd; systemctl enable --now pgherd-witness")
     server.reboot()
     wait_for_refusal(volume, "pgherd-witness")
     server.check("mount /store")

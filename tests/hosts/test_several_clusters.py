@@ -13,7 +13,7 @@ from manual.server import Server
 from .cluster import PGHERD
 from .volumes import Volume, unit_property
 
-LAYOUT = "--members pg1=10.0.0.1,pg2=10.0.0.2 --witness pg3=10.0.0.3 --memory 512MB"
+LAYOUT = "--members pg1=10.0.0.1,pg2=10.0.0.2 --witness pg3=10.0.0.3 --without-standby continue --memory 512MB"
 
 
 def wait_ok(server: Server, cluster: str) -> None:

@@ -2,6 +2,7 @@
 
 mod deposed_primary;
 mod foreign_receiver;
+mod new_cluster;
 mod partial_archive;
 mod restored_dcs;
 mod restored_snapshot;

@@ -13,10 +13,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 const SAMPLE: &str = include_str!("../../config/pgherd.yml");
-const CLUSTER: &str = "--members a=192.0.2.1,b=192.0.2.2 --witness w=192.0.2.3";
+const TWO_DATABASES: &str = "--members a=192.0.2.1,b=192.0.2.2 --witness w=192.0.2.3";
+const CLUSTER: &str =
+    "--members a=192.0.2.1,b=192.0.2.2 --witness w=192.0.2.3 --without-standby wait";
 
 /// Returns standard output on success, and standard error otherwise.
-fn init(file: &Path, options: &str, input: &str) -> Result<String, String> {
+pub fn init(file: &Path, options: &str, input: &str) -> Result<String, String> {
     let mut command = Command::new(tested_binary());
     command.arg("init").arg(file).args(options.split(' '));
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -158,6 +160,8 @@ fn invalid_options_write_nothing() {
             format!("{CLUSTER} --name a --bin-dir /nonexistent"),
             "not installed in",
         ),
+        (format!("{TWO_DATABASES} --name w"), "--without-standby"),
+        (format!("{CLUSTER} --async"), "cannot be used with"),
         (format!("{CLUSTER} --sample"), "cannot be used with"),
         (format!("{CLUSTER} --join"), "cannot be used with"),
         ("--join --async".to_owned(), "cannot be used with"),
@@ -190,7 +194,7 @@ fn invalid_options_write_nothing() {
     }
 }
 
-fn configuration(file: &Path) -> Value {
+pub fn configuration(file: &Path) -> Value {
     pgherd_node_config::merged(Some(file), []).unwrap()
 }
 
@@ -493,4 +497,26 @@ fn a_file_of_an_earlier_release_keeps_the_usual_paths() {
     let token = init(&usual, &options, "").unwrap();
     fs::rename(&usual, &named).unwrap();
     assert_eq!(init(&named, &options, "").unwrap(), token);
+}
+
+#[test]
+fn a_file_without_a_choice_of_strictness_keeps_its_mode() {
+    let directory = TestDir::new();
+    let file = directory.path().join("pgherd.yml");
+    let options = format!("--name a --port {}", lasting_port());
+    init(&file, &format!("{CLUSTER} {options}"), "").unwrap();
+    let repeat = |choice| init(&file, &format!("{TWO_DATABASES} {options}{choice}"), "");
+    assert!(repeat("").unwrap_err().contains("--without-standby"));
+    let error = repeat(" --without-standby continue").unwrap_err();
+    assert!(error.contains("synchronous_mode_strict differs"), "{error}");
+
+    let text = fs::read_to_string(&file).unwrap();
+    let is_new = |line: &&str| line.contains("_mode_strict") || line.contains("_mode_for_");
+    let earlier: String = text
+        .split_inclusive('\n')
+        .filter(|it| !is_new(it))
+        .collect();
+    fs::write(&file, &earlier).unwrap();
+    repeat("").unwrap();
+    assert_eq!(fs::read_to_string(&file).unwrap(), earlier);
 }

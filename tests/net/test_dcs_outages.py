@@ -38,4 +38,4 @@ class TestStrictMode:
 
 class TestQuorumMode:
     def test_primary_never_moves(self, scratch_dir: Path, pgherd: Product) -> None:
-        survive_outages(scratch_dir, pgherd, {"synchronous_mode": "quorum"})
+        survive_outages(scratch_dir, pgherd, {"synchronous_mode": "quorum", "synchronous_mode_strict": False})

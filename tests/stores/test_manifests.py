@@ -143,7 +143,19 @@ class TestManifests:
             assert {name: query_value(dsn, f"SHOW {name}") for name in memory} == memory
 
     @pytest.mark.smoke
-    @pytest.mark.parametrize("value", ["replica=3", "resources.limits.memory=2GB", "database=postgres", "backup.stanza=demo"])
+    def test_the_mode_depends_on_the_replicas_and_two_need_a_choice(self):
+        def strictness(values):
+            dynamic = yaml.safe_load(find(chart("default", values), "ConfigMap", "demo-pgherd")["data"]["pgherd.yml"])["bootstrap"]["dcs"]
+            return dynamic.get("synchronous_mode_strict"), dynamic.get("pgherd_pending_strict")
+
+        assert strictness("replicas=1") == (None, True)
+        assert strictness("replicas=2,withoutStandby=wait") == (True, None)
+        assert strictness("replicas=2,withoutStandby=continue") == (False, None)
+        with pytest.raises(AssertionError, match="withoutStandby"):
+            strictness("replicas=2")
+
+    @pytest.mark.smoke
+    @pytest.mark.parametrize("value", ["replica=3", "withoutStandby=yes", "resources.limits.memory=2GB", "database=postgres", "backup.stanza=demo"])
     def test_the_schema_rejects_invalid_values(self, value):
         with pytest.raises(AssertionError, match="schema"):
             chart("default", value)

@@ -19,15 +19,16 @@ pub(super) struct SyncLog {
 }
 
 impl SyncLog {
-    /// Logs once when commits begin to wait.
+    /// Logs once when commits begin to wait. A new cluster has no standby at first, which is no
+    /// problem until a client commits.
     pub fn commits_wait(&mut self, wait: bool, postgres: Option<&PostgresState>) {
         if !wait {
             self.commits_wait.resolve();
-        } else if self.commits_wait.is_first() {
-            let running = postgres.and_then(PostgresState::running);
-            let names = running
-                .map(|running| running.sync.names.as_str())
-                .unwrap_or_default();
+        } else if let Some(running) = postgres.and_then(PostgresState::running)
+            && !running.sync.waiting.is_empty()
+            && self.commits_wait.is_first()
+        {
+            let names = &running.sync.names;
             log::warn!(
                 "No active replication connections from Patroni members and synchronous_mode_strict is requested. Continue \
                  using old value of synchronous_standby_names=\"{names}\". Commits will be delayed."

@@ -25,6 +25,31 @@ min_wal_size: {{ div $wal 8 | max 80 }}MB
 {{- toJson $defaults }}
 {{- end }}
 
+{{/* The dynamic configuration of the running cluster as JSON. Empty if there is none, and in `helm template`. */}}
+{{- define "pgherd.currentConfig" -}}
+{{ lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-config") | dig "metadata" "annotations" "config" "" }}
+{{- end }}
+
+{{/* Not empty if the given dynamic configuration makes commits wait while no standby is available. */}}
+{{- define "pgherd.isStrict" -}}
+{{- $on := list "true" "on" "yes" "1" }}
+{{- if and (has (toString .synchronous_mode_strict | lower) $on) (has (toString .synchronous_mode | lower) (append $on "quorum")) }}true{{ end }}
+{{- end }}
+
+{{/* Refuses a number of replicas that needs a choice of what commits do without a standby. */}}
+{{- define "pgherd.requireChoice" -}}
+{{- $replicas := int .Values.replicas }}
+{{- $current := include "pgherd.currentConfig" . | default "{}" | fromJson }}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "spec" "replicas" 0 | int }}
+{{- $grows := and $current.pgherd_pending_strict (lt $running 2) }}
+{{- if and (eq $replicas 2) (not .Values.withoutStandby) (or (empty $current) $grows) }}
+{{- fail "two replicas need a choice of what commits do while one of them is down: with wait, no commit is lost, but writes stop until it returns or an operator intervenes. With continue, writes stay available, but those commits are lost if the primary fails too; hint: add --set withoutStandby=wait or --set withoutStandby=continue" }}
+{{- end }}
+{{- if and (eq $replicas 1) (ne $running 1) (include "pgherd.isStrict" $current) (ne .Values.withoutStandby "continue") }}
+{{- fail "with one replica, all commits would wait, because synchronous_mode_strict is on; hint: accept commits that exist only on the primary with --set withoutStandby=continue" }}
+{{- end }}
+{{- end }}
+
 {{/* The configuration file up to `bootstrap.dcs`. A change of this part replaces the Pods. */}}
 {{- define "pgherd.configuration" -}}
 kubernetes:

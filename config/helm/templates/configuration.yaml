@@ -1,3 +1,4 @@
+{{- include "pgherd.requireChoice" . }}
 {{- $log := dict "deduplicate_heartbeat_logs" true }}
 {{- with lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-pgherd") }}
 {{- /* An upgrade keeps the release's logging. */}}
@@ -19,6 +20,15 @@ data:
       # Applies to a new cluster only. Change it later with `pgherd edit-config`.
       dcs:
         synchronous_mode: quorum
+        {{- if eq .Values.withoutStandby "continue" }}
+        synchronous_mode_strict: false
+        {{- else if lt (int .Values.replicas) 2 }}
+        # The first synchronous standby enables synchronous_mode_strict.
+        pgherd_pending_strict: true
+        {{- else }}
+        # Commits wait while no standby is available.
+        synchronous_mode_strict: true
+        {{- end }}
         # The primary stays writable while the API server is unavailable.
         failsafe_mode: true
         failover_consumer_slots: true

@@ -9,13 +9,15 @@
 
 {{- /* Before an upgrade, a failure changes nothing, and the restart cannot overlap a rollout. */}}
 {{- $hooks := ternary "pre-rollback" "pre-rollback,post-upgrade" (not (empty $file)) }}
-{{- with lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-config") | dig "metadata" "annotations" "config" "" }}
+{{- with include "pgherd.currentConfig" . }}
+{{- $waits := or (include "pgherd.isStrict" (fromJson .)) (fromJson .).pgherd_pending_strict }}
+{{- if eq $.Values.withoutStandby (ternary "wait" "continue" (empty $waits)) }}{{ $hooks = "pre-rollback,pre-upgrade,post-install" }}{{ end }}
 {{- $current := fromJson . | dig "postgresql" "parameters" dict }}
 {{- range $name, $value := $wanted }}
 {{- if ne (toJson $value) (toJson (index $current $name)) }}{{ $hooks = "pre-rollback,pre-upgrade,post-install" }}{{ end }}
 {{- end }}
 {{- end }}
-# Applies changed parameters to the dynamic configuration.
+# Applies changed parameters and withoutStandby to the dynamic configuration.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -55,6 +57,14 @@ spec:
 
               # A new cluster takes its parameters from bootstrap.dcs.
               case $(pgherd show-config 2>&1) in *"has no dynamic configuration"*) exit 0 ;; esac
+              {{- if eq .Values.withoutStandby "continue" }}
+              pgherd edit-config -s synchronous_mode_strict=false -s pgherd_pending_strict=null --force --quiet
+              {{- else if eq .Values.withoutStandby "wait" }}
+              current=$(pgherd show-config)
+              if ! printf '%s\n' "$current" | grep -Eiq '^synchronous_mode_strict: .?(true|on|yes|1)'; then
+                  pgherd edit-config -s synchronous_mode_strict=null -s pgherd_pending_strict=true --force --quiet
+              fi
+              {{- end }}
               loaded=$(query 'SELECT extract(epoch FROM pg_conf_load_time())') || loaded=0
               before=$(pgherd show-config)
               for name in $(printf '%s\n' "$before" | sed -n 's/^ *helm.parameters: //p' | tr ,\' ' '); do

@@ -9,10 +9,11 @@
 //! - Sections and keys: `settings`, `timings`, `postgresql`, `networks`, `sockets`, `roles`,
 //!   `scripts`, `slots`, `standby_cluster` and `backup`.
 //! - Parsing and diagnostics: `values`, `findings` and `nearest`.
-//! - Whole documents: `history` and `redaction`.
+//! - Whole documents: `history`, `growth` and `redaction`.
 
 mod backup;
 mod findings;
+pub mod growth;
 pub mod history;
 mod nearest;
 mod networks;
@@ -52,6 +53,7 @@ pub struct DynamicConfig {
     pub postgresql: PostgresqlSection,
     pub standby_cluster: Option<StandbySection>,
     pub backup: BackupSchedule,
+    pub growth: growth::Growth,
     pub analyze_after_promotion: bool,
     pub prewarm_standbys: bool,
 }
@@ -64,6 +66,7 @@ impl Default for DynamicConfig {
             postgresql: PostgresqlSection::default(),
             standby_cluster: None,
             backup: BackupSchedule::default(),
+            growth: growth::Growth::default(),
             analyze_after_promotion: false,
             prewarm_standbys: false,
         }
@@ -118,6 +121,7 @@ pub fn read(text: &str, before: &DynamicConfig, all_pgherd: bool) -> Result<Chec
         },
         standby_cluster,
         backup: backup::read(&document, &before.backup),
+        growth: growth::read(&document, before.growth),
         analyze_after_promotion: document.flag(
             "analyze_after_promotion",
             false,

@@ -146,6 +146,7 @@ fn rows() -> Vec<Row> {
         "check_timeline",
         "failsafe_mode",
         "offload_clones",
+        "pgherd_pending_strict",
         "synchronous_mode_strict",
     ]
     .map(switch)
@@ -369,6 +370,11 @@ fn rows() -> Vec<Row> {
     };
     rows.extend(["backup.full", "backup.incremental"].map(schedule));
     rows.extend([
+        (
+            "pgherd_mode_for_databases",
+            vec![json!(2), json!("2")],
+            vec![json!(0), json!(3), json!("all")],
+        ),
         (
             "backup",
             vec![json!({"retention": 3})],

@@ -9,7 +9,7 @@ use super::listener::Listener;
 use super::machine::Machine;
 use super::plan::Plan;
 use super::ports::{self, Ports};
-use super::replication::Replication;
+use super::replication::{Replication, WithoutStandby};
 use super::resources::Resources;
 use super::service_user::{ServiceUser, is_sample};
 use super::token::Token;
@@ -54,6 +54,10 @@ pub struct ClusterArguments {
     /// Replicate asynchronously: commits do not wait for a standby, and a failover can lose them.
     #[arg(long = "async", requires = "cluster", conflicts_with = "join")]
     asynchronous: bool,
+    /// Whether commits wait while no standby is available, or continue on the primary alone.
+    /// Required for two database servers [default: wait].
+    #[arg(long, requires = "cluster", conflicts_with_all = ["join", "asynchronous"], value_name = "wait|continue", hide_possible_values = true)]
+    without_standby: Option<WithoutStandby>,
     /// Keep a primary that is frozen or unreachable for up to this time (at most 300), as during a
     /// live migration. Every failover after a power loss takes at least as long.
     #[arg(long, requires = "cluster", conflicts_with = "join", value_name = "SECONDS", value_parser = clap::value_parser!(u16).range(..=300))]
@@ -255,7 +259,10 @@ fn repeat(
         Token::NewCluster(mut plan) => {
             let machine = arguments.adapt_plan(&mut plan, host)?;
             if !arguments.join {
-                repetition::restore(&mut plan, &existing.tree, arguments.adopt);
+                repetition::restore(&mut plan, &existing.tree);
+                if arguments.without_standby.is_none() {
+                    repetition::restore_mode(&mut plan, &existing.tree)?;
+                }
             }
             let text = match plan.is_witness(&machine) {
                 true => template::witness(&plan, &machine, &witness_dir),
@@ -325,8 +332,10 @@ fn new_plan(scope: &str, host: &Host, arguments: &ClusterArguments) -> Result<Pl
     let port = Ports::default_of_postgres(host, arguments.adopt);
     let mut plan = Plan::new(scope, &databases?, witness.as_ref(), port)?;
     if arguments.asynchronous {
-        plan.replication = Replication::Asynchronous;
+        (plan.replication, plan.without_standby) = (Replication::Asynchronous, None);
     }
+    plan.without_standby = arguments.without_standby.or(plan.without_standby);
+    plan.is_adopted = arguments.adopt;
     plan.tolerated_stall_s = arguments.tolerate_stalls;
     plan.backup = arguments.backups.backup()?;
     plan.from_backup = arguments.backups.source()?;
@@ -340,6 +349,9 @@ fn new_cluster(
     user: &ServiceUser,
     arguments: &ClusterArguments,
 ) -> Result<()> {
+    if !arguments.join {
+        plan.require_choice()?;
+    }
     let machine = arguments.adapt_plan(&mut plan, host)?;
     if arguments.adopt && !plan.is_first(&machine) {
         bail!(
@@ -563,7 +575,11 @@ fn invalid(error: impl std::fmt::Display) -> String {
 fn print_summary(plan: &Plan, machine: &Machine, host: &Host) {
     let option = instance_of(&host.file).map(|it| format!(" -c {it}"));
     let option = option.unwrap_or_default();
-    if let Some(consequences) = plan.replication.consequences(plan.tolerated_stall_s) {
+    if let Some(consequences) = plan.replication.consequences(
+        plan.databases.len(),
+        plan.without_standby,
+        plan.tolerated_stall_s,
+    ) {
         eprintln!("{consequences}\n");
     }
     if plan.ca_key.is_some() && !plan.is_witness(machine) {

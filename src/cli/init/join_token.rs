@@ -3,6 +3,7 @@
 
 use super::invitation::Invitation;
 use super::machine::Machine;
+use super::replication::WithoutStandby;
 use super::source_cluster::SourceCluster;
 use super::standby_plan;
 use super::token::Token;
@@ -13,7 +14,7 @@ use clap::Args;
 use pgherd_api::requests::MemberChangeRequest;
 use pgherd_node_config::yaml_text;
 use pgherd_types::{Result, Tags, bail, err};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use std::path::Path;
 
 #[derive(Args)]
@@ -31,6 +32,10 @@ pub struct JoinTokenArguments {
     /// the CA key. With --standby-cluster, the last machine is a witness.
     #[arg(long)]
     witness: bool,
+    /// Whether commits wait while no standby is available, or continue on the primary alone.
+    /// Required for the second database server, and for a standby cluster of two.
+    #[arg(long, value_name = "wait|continue", hide_possible_values = true)]
+    without_standby: Option<WithoutStandby>,
     /// Set a tag of the member, such as nofailover=true.
     #[arg(long = "tag", value_name = "NAME=VALUE", value_parser = tag, conflicts_with = "witness")]
     tags: Vec<(String, Value)>,
@@ -68,6 +73,7 @@ pub fn print(file: &Path, arguments: &JoinTokenArguments) -> Result<()> {
                     &arguments.standby_cluster,
                     arguments.witness,
                     arguments.scope.clone(),
+                    arguments.without_standby,
                 )
                 .await?;
                 (
@@ -108,7 +114,17 @@ async fn invite(
         .then(|| source.major_version())
         .transpose()?;
     let admission = source.admission([&machine].into_iter().filter(|_| major.is_some()))?;
+    let dynamic = &source.dynamic;
+    let is_standby = major.is_some() && machine.name != source.settings.name.as_str();
+    let mode = match arguments.without_standby {
+        Some(choice) => choice.change(dynamic)?,
+        None if is_standby && dynamic.growth.needs_choice(&dynamic.text) => {
+            return Err(WithoutStandby::required().into());
+        }
+        None => json!({}),
+    };
     record(source, &machine, is_new_voter).await?;
+    source.patch(&mode).await?;
     source.patch(&admission).await?;
     // A file cannot list two voters. The second one learns of its vote from its record.
     voters.extend((is_new_voter && voters.len() > 1).then(|| machine.clone()));

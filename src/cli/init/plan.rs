@@ -4,7 +4,7 @@
 use super::access::Access;
 use super::machine::Machine;
 use super::passwords;
-use super::replication::Replication;
+use super::replication::{Replication, WithoutStandby};
 use super::resources::Resources;
 use pgherd_dcs::is_loopback;
 use pgherd_managed_store::Secret;
@@ -28,6 +28,9 @@ pub struct Plan {
     pub major: Option<u32>,
     #[serde(default)]
     pub replication: Replication,
+    /// `None` until the choice is made, and in a token of an earlier format.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub without_standby: Option<WithoutStandby>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tolerated_stall_s: Option<u16>,
     pub secret: String,
@@ -62,6 +65,9 @@ pub struct Plan {
     /// The same for the first server only.
     #[serde(default, skip_serializing_if = "Value::is_null")]
     pub inherited_by_first: Value,
+    /// Known only on the machine whose running server becomes the first member.
+    #[serde(skip)]
+    pub is_adopted: bool,
     /// Known only on the machine that restores the backup.
     #[serde(skip)]
     pub source_parameters: BTreeMap<String, String>,
@@ -82,10 +88,9 @@ impl Plan {
             port,
             store_port: None,
             major: None,
-            replication: match databases.len() {
-                1 => Replication::Unspecified,
-                _ => Replication::Synchronous,
-            },
+            replication: Replication::Synchronous,
+            without_standby: (databases.len() > 2).then_some(WithoutStandby::Wait),
+            is_adopted: false,
             tolerated_stall_s: None,
             secret: Secret::generate().expose().to_owned(),
             api_password: passwords::generate()?,
@@ -133,6 +138,14 @@ impl Plan {
             }
         }
         Ok(())
+    }
+
+    /// Two databases cannot have both durability and unattended availability.
+    pub fn require_choice(&self) -> Result<()> {
+        match (self.replication, self.databases.len(), self.without_standby) {
+            (Replication::Synchronous, 2, None) => Err(WithoutStandby::required()),
+            _ => Ok(()),
+        }
     }
 
     pub fn machines(&self) -> impl Iterator<Item = &Machine> {

@@ -1,7 +1,9 @@
 //! `init` on a machine that already has a generated file.
 
 use super::plan::Plan;
+use super::replication::Replication;
 use crate::host_agents::{self, own_service};
+use pgherd_dynamic_config::growth::{MODE_FOR_DATABASES, PENDING_STRICT, STRICT};
 use pgherd_node_config::generated::GeneratedFile;
 use pgherd_node_config::rotation::{CA_CERTIFICATE, SECTION, SharedSecret, get, set};
 use pgherd_types::{Result, bail};
@@ -26,7 +28,7 @@ const NOT_COMPARED: [&str; 14] = [
 ];
 
 /// Gives a new plan the secrets and roles of the first run, so that it yields the same token.
-pub fn restore(plan: &mut Plan, existing: &Value, is_adopted: bool) {
+pub fn restore(plan: &mut Plan, existing: &Value) {
     for (secret, field) in [
         (SharedSecret::Store, &mut plan.secret),
         (SharedSecret::Restapi, &mut plan.api_password),
@@ -45,10 +47,24 @@ pub fn restore(plan: &mut Plan, existing: &Value, is_adopted: bool) {
     }
     let section = &existing["postgresql"];
     plan.shares_pg_hba = section["pg_hba"].is_null();
-    if is_adopted {
+    if plan.is_adopted {
         plan.inherited = json!({"postgresql": {"authentication": section["authentication"], "default_parameters": null}});
         plan.inherited_by_first = json!({"postgresql": {"data_dir": section["data_dir"]}, "bootstrap": {"dcs": {"postgresql": null}}});
     }
+}
+
+/// Without `--without-standby`, a file that predates that option keeps its mode.
+pub fn restore_mode(plan: &mut Plan, existing: &Value) -> Result<()> {
+    let dcs = &existing["bootstrap"]["dcs"];
+    let keys = [STRICT, PENDING_STRICT, MODE_FOR_DATABASES];
+    if !dcs.is_object() || keys.iter().any(|it| !dcs[it].is_null()) {
+        return plan.require_choice();
+    }
+    plan.without_standby = None;
+    if plan.databases.len() == 1 && plan.replication == Replication::Synchronous {
+        plan.replication = Replication::Unspecified;
+    }
+    Ok(())
 }
 
 /// The first generated key that has another value in the existing file. Keys that an operator has

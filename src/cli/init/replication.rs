@@ -1,12 +1,54 @@
 //! The replication mode of a new cluster: its dynamic configuration, and what it means for commits.
 
-use pgherd_types::Settings;
+use clap::ValueEnum;
+use pgherd_dynamic_config::DynamicConfig;
+use pgherd_dynamic_config::growth::{PENDING_STRICT, STRICT};
+use pgherd_types::{Error, Result, Settings, SyncMode, bail, err};
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// What commits do while no standby is available.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub enum WithoutStandby {
+    Wait,
+    Continue,
+}
+
+impl WithoutStandby {
+    /// The refusal of two databases without a choice.
+    pub fn required() -> Error {
+        err!(
+            "two databases need a choice of what commits do while one of them is down: with wait, \
+             no commit is lost, but writes stop until it returns or an operator intervenes. With \
+             continue, writes stay available, but those commits are lost if the primary fails too",
+            hint = "add --without-standby wait or --without-standby continue; three databases \
+                    default to wait"
+        )
+    }
+
+    /// The change of a running cluster's dynamic configuration. It blocks no commit before a
+    /// standby is synchronous.
+    pub fn change(self, config: &DynamicConfig) -> Result<Value> {
+        let sync = config.settings.sync;
+        if sync.mode == SyncMode::Off && !config.growth.awaits_second_database() {
+            bail!(
+                "--without-standby does not apply, because replication is asynchronous",
+                hint = "omit it, or first run pgherd edit-config -s synchronous_mode=quorum"
+            );
+        }
+        Ok(match self {
+            Self::Wait if sync.strict && sync.mode != SyncMode::Off => json!({}),
+            Self::Wait => json!({STRICT: null, PENDING_STRICT: true}),
+            Self::Continue => json!({STRICT: false, PENDING_STRICT: null}),
+        })
+    }
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Replication {
-    /// The agent's defaults, for a single node and for a join token that names no mode.
+    /// The agent's defaults, for a join token that names no mode and for a standby cluster.
     #[default]
     Unspecified,
     Synchronous,
@@ -25,6 +67,21 @@ const QUORUM: &str = "
 
 const FAILSAFE: &str = "
     failsafe_mode: true          # stay writable during a store outage, if all members respond";
+
+const FOR_ONE_DATABASE: &str = "
+    pgherd_mode_for_databases: 1   # a second database enables synchronous and failsafe mode";
+
+const FOR_TWO_DATABASES: &str = "
+    pgherd_mode_for_databases: 2   # a third database enables quorum commit";
+
+const WAIT: &str = "
+    synchronous_mode_strict: true   # commits wait while no standby is available";
+
+const WAIT_ONCE_SYNCHRONOUS: &str = "
+    pgherd_pending_strict: true  # the first synchronous standby enables synchronous_mode_strict";
+
+const CONTINUE: &str = "
+    synchronous_mode_strict: false   # commits continue while no standby is available";
 
 /// Without early failover, the lease determines the downtime.
 const ASYNCHRONOUS_TTL_S: u64 = 10;
@@ -47,12 +104,26 @@ impl Replication {
         }
     }
 
-    /// Lines of `bootstrap.dcs`, each preceded by a line break.
-    pub fn dynamic_configuration(self, databases: usize) -> String {
+    /// Lines of `bootstrap.dcs`, each preceded by a line break. The clients of an adopted server
+    /// must not wait for the first clone.
+    pub fn dynamic_configuration(
+        self,
+        databases: usize,
+        without_standby: Option<WithoutStandby>,
+        is_adopted: bool,
+    ) -> String {
+        let strict = match without_standby {
+            Some(WithoutStandby::Wait) if databases == 1 || is_adopted => WAIT_ONCE_SYNCHRONOUS,
+            Some(WithoutStandby::Wait) => WAIT,
+            Some(WithoutStandby::Continue) => CONTINUE,
+            None => "",
+        };
         match self {
             Self::Unspecified => UNSPECIFIED.to_owned(),
-            Self::Synchronous if databases > 2 => [QUORUM, FAILSAFE].concat(),
-            Self::Synchronous => [PRIORITY, FAILSAFE].concat(),
+            Self::Synchronous if databases == 1 => [FOR_ONE_DATABASE, strict].concat(),
+            Self::Synchronous if databases > 2 => [QUORUM, strict, FAILSAFE].concat(),
+            Self::Synchronous if without_standby.is_none() => [PRIORITY, FAILSAFE].concat(),
+            Self::Synchronous => [PRIORITY, strict, FAILSAFE, FOR_TWO_DATABASES].concat(),
             Self::Asynchronous => format!(
                 "\n    loop_wait: {ASYNCHRONOUS_LOOP_WAIT_S}\n    retry_timeout: 3{FAILSAFE}"
             ),
@@ -81,14 +152,24 @@ impl Replication {
         ttl.into_iter().chain(early).collect()
     }
 
-    pub fn consequences(self, tolerated_stall_s: Option<u16>) -> Option<String> {
+    pub fn consequences(
+        self,
+        databases: usize,
+        without_standby: Option<WithoutStandby>,
+        tolerated_stall_s: Option<u16>,
+    ) -> Option<String> {
+        let alone = match without_standby {
+            Some(WithoutStandby::Wait) => "commits wait for one (--without-standby)",
+            _ => "commits continue and exist only on the primary",
+        };
         let commits = match self {
             Self::Unspecified => return None,
-            Self::Synchronous => {
+            Self::Synchronous if databases == 1 => return None,
+            Self::Synchronous => &format!(
                 "Replication is synchronous: a failover loses no acknowledged commit, and each commit\n\
                  waits for a network round trip and a standby's disk (--async avoids that wait).\n\
-                 While no standby is available, commits continue and exist only on the primary."
-            }
+                 While no standby is available, {alone}."
+            ),
             Self::Asynchronous => {
                 "Replication is asynchronous: commits do not wait for a standby, so a failover can\n\
                  lose the most recent ones."

@@ -3,13 +3,15 @@
 
 use super::machine::Machine;
 use super::plan::Plan;
-use super::replication::Replication;
+use super::replication::{Replication, WithoutStandby};
 use super::resources::Resources;
 use super::source_cluster::SourceCluster;
 use crate::cli::config_change::apply;
 use crate::cli::console::Stop;
+use pgherd_dynamic_config::DynamicConfig;
+use pgherd_dynamic_config::growth::{PENDING_STRICT, STRICT};
 use pgherd_node_config::rotation::set;
-use pgherd_types::Result;
+use pgherd_types::{Result, SyncMode};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
@@ -19,6 +21,7 @@ pub async fn create(
     machines: &[Machine],
     has_witness: bool,
     scope: Option<String>,
+    without_standby: Option<WithoutStandby>,
 ) -> Result<Plan, Stop> {
     let settings = &source.settings;
     machines
@@ -33,11 +36,14 @@ pub async fn create(
         Replication::Unspecified,
         Resources::of(settings),
     );
+    plan.without_standby = None;
+    let mode = mode(&source.dynamic, databases.len(), without_standby)?;
     inherit_file(&mut plan, &source.configuration["postgresql"]);
 
     let mut change = source.admission(databases.iter())?;
     let mut dynamic: Map<_, _> = serde_json::from_str(&source.dynamic.text).unwrap_or_default();
     apply(&mut dynamic, &change);
+    apply(&mut dynamic, &mode);
     let site = |hosts: BTreeSet<String>| json!({"host": Vec::from_iter(hosts).join(","), "port": plan.port});
     let here = site(
         source
@@ -79,6 +85,23 @@ pub async fn create(
     Ok(plan)
 }
 
+/// The standby cluster inherits the source's mode, which applies after its promotion. A single
+/// database must not inherit strict mode, because all its commits would then wait.
+fn mode(source: &DynamicConfig, databases: usize, choice: Option<WithoutStandby>) -> Result<Value> {
+    let sync = source.settings.sync;
+    let is_strict = sync.strict && sync.mode != SyncMode::Off;
+    let would_wait =
+        is_strict || source.growth.is_strict_pending() || source.growth.needs_choice(&source.text);
+    match (choice, databases) {
+        (None | Some(WithoutStandby::Wait), 1) if is_strict => {
+            Ok(json!({STRICT: null, PENDING_STRICT: true}))
+        }
+        (Some(choice), _) => choice.change(source),
+        (None, 2) if would_wait => Err(WithoutStandby::required()),
+        (None, _) => Ok(json!({})),
+    }
+}
+
 fn inherit_file(plan: &mut Plan, section: &Value) {
     let keys = ["authentication", "parameters", "tls"].into_iter();
     let mut inherited: Value = keys
@@ -95,4 +118,25 @@ fn inherit_file(plan: &mut Plan, section: &Value) {
         inherited["default_parameters"] = Value::Null;
     }
     plan.inherited = json!({"postgresql": inherited});
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_strict_source_gives_the_standby_cluster_the_mode_of_its_own_size() {
+        let config = json!({"synchronous_mode": "quorum", STRICT: true});
+        let source = DynamicConfig::first(&config.to_string()).unwrap();
+        let mode = |databases, choice| mode(&source, databases, choice).ok();
+        let pending = json!({STRICT: null, PENDING_STRICT: true});
+        assert_eq!(mode(1, None), Some(pending));
+        assert_eq!(mode(2, None), None);
+        assert_eq!(mode(2, Some(WithoutStandby::Wait)), Some(json!({})));
+        assert_eq!(
+            mode(2, Some(WithoutStandby::Continue)).unwrap()[STRICT],
+            false
+        );
+        assert_eq!(mode(3, None), Some(json!({})));
+    }
 }

@@ -186,7 +186,7 @@ bootstrap:
                 .collect(),
             None => "  initdb:\n    - encoding: UTF8\n    - data-checksums\n".to_owned(),
         },
-        replication = plan.replication.dynamic_configuration(plan.databases.len()),
+        replication = plan.replication.dynamic_configuration(plan.databases.len(), plan.without_standby, plan.is_adopted),
         timeouts = plan.replication.timeouts(plan.tolerated_stall_s),
         cross_site = plan.replication.cross_site(machine.site.is_some()),
     )
@@ -266,7 +266,7 @@ fn path(value: &Path) -> String {
 mod tests {
     use super::super::cluster::source;
     use super::super::plan::tests::plan;
-    use super::super::replication::Replication;
+    use super::super::replication::{Replication, WithoutStandby};
     use super::super::token::Token;
     use super::*;
 
@@ -291,26 +291,49 @@ mod tests {
             let loaded = source(&text).load().unwrap();
             assert_eq!(loaded.warnings, []);
             let dcs: serde_json::Value = loaded.settings.bootstrap.dcs.parse().unwrap();
-            json!([dcs["synchronous_mode"], dcs["failsafe_mode"], dcs["ttl"]])
+            let keys = [
+                "synchronous_mode",
+                "synchronous_mode_strict",
+                "failsafe_mode",
+                "ttl",
+            ];
+            json!(keys.map(|it| &dcs[it]))
         };
         assert_eq!(
             dynamic(&plan("a", None).unwrap()),
-            json!([null, null, null])
+            json!([null, null, null, null])
         );
         assert_eq!(
             dynamic(&plan("a,b,c", None).unwrap()),
-            json!(["quorum", true, null])
+            json!(["quorum", true, true, null])
         );
         let mut plan = plan("a,b", Some("w")).unwrap();
-        assert_eq!(dynamic(&plan), json!([true, true, null]));
+        plan.without_standby = Some(WithoutStandby::Wait);
+        assert_eq!(dynamic(&plan), json!([true, true, true, null]));
+        plan.without_standby = Some(WithoutStandby::Continue);
+        assert_eq!(dynamic(&plan), json!([true, false, true, null]));
+        plan.without_standby = None;
         plan.replication = Replication::Asynchronous;
-        assert_eq!(dynamic(&plan), json!([null, true, 10]));
+        assert_eq!(dynamic(&plan), json!([null, null, true, 10]));
         plan.tolerated_stall_s = Some(10);
-        assert_eq!(dynamic(&plan), json!([null, true, 19]));
+        assert_eq!(dynamic(&plan), json!([null, null, true, 19]));
         plan.replication = Replication::Synchronous;
-        assert_eq!(dynamic(&plan), json!([true, true, null]));
+        assert_eq!(dynamic(&plan), json!([true, null, true, null]));
         plan.tolerated_stall_s = Some(30);
-        assert_eq!(dynamic(&plan), json!([true, true, 50]));
+        assert_eq!(dynamic(&plan), json!([true, null, true, 50]));
+    }
+
+    #[test]
+    fn strict_mode_is_pending_for_an_adopted_server_and_for_a_single_one() {
+        for (databases, is_adopted) in [("a,b,c", true), ("a", false)] {
+            let mut plan = plan(databases, None).unwrap();
+            (plan.without_standby, plan.is_adopted) = (Some(WithoutStandby::Wait), is_adopted);
+            let home = Path::new("/h");
+            let loaded = source(&database(&plan, &plan.databases[0], home, home)).load();
+            let dcs = loaded.unwrap().settings.bootstrap.dcs;
+            let config = pgherd_dynamic_config::DynamicConfig::first(&dcs).unwrap();
+            assert!(config.growth.is_strict_pending() && !config.settings.sync.strict);
+        }
     }
 
     #[test]

@@ -13,8 +13,9 @@ use std::path::Path;
 
 /// A binary must reject a token with fields that it would ignore. Version 2 has added `ca_key`,
 /// version 3 the backups, version 4 `managed_tls`, `access`, `resources` and invitations,
-/// version 5 `shares_pg_hba` and the inherited keys, and version 6 `store_port`.
-const VERSION: u32 = 6;
+/// version 5 `shares_pg_hba` and the inherited keys, version 6 `store_port`, and version 7
+/// `without_standby`.
+const VERSION: u32 = 7;
 const BYTES_MAX: u64 = 1 << 20;
 /// A terminal truncates a longer line of input.
 const TERMINAL_BYTES_MAX: usize = 4095;
@@ -28,10 +29,11 @@ pub enum Token {
 
 impl Token {
     pub fn encode(&self) -> String {
-        // Without the latest field, the previous release can read the token too.
+        // Without the latest fields, earlier releases can read the token too.
         let version = match self {
-            Self::NewCluster(plan) if plan.store_port.is_some() => VERSION,
-            _ => VERSION - 1,
+            Self::NewCluster(plan) if plan.without_standby.is_some() => VERSION,
+            Self::NewCluster(plan) if plan.store_port.is_some() => 6,
+            _ => 5,
         };
         format!(
             "pgherd{version}-{}",

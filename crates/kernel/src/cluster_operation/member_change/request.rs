@@ -3,8 +3,8 @@
 use super::needs_no_leader;
 use crate::cluster_operation::preconditions::{require_idle, require_support};
 use pgherd_types::{
-    Cluster, Lag, Machines, Member, MemberAction, MemberChange, MemberName, Result, Settings, bail,
-    err, suggestion,
+    Cluster, Lag, Machines, Member, MemberAction, MemberChange, MemberName, Result, Settings,
+    SyncMode, bail, err, suggestion,
 };
 
 /// Keeps the key far below the size limit of every DCS.
@@ -79,7 +79,9 @@ fn check(
     if settings.pause {
         bail!("maintenance mode is on", hint = "run pgherd resume first");
     }
-    match cost_to_replication(cluster, name, machines)?
+    let cost = cost_to_replication(cluster, name, machines)?;
+    require_standby_in_strict_mode(cluster, settings, name, machines)?;
+    match cost
         .or(cost_to_commits(cluster, settings, name, machines))
         .or(cost_to_store(cluster, change, machines)?)
     {
@@ -159,6 +161,33 @@ fn cost_to_replication(
         1 => Ok(Some("the cluster has no standby that can take over")),
         _ => Ok(None),
     }
+}
+
+/// In strict mode the last standby never leaves the `sync` key, so the change could not complete.
+fn require_standby_in_strict_mode(
+    cluster: &Cluster,
+    settings: &Settings,
+    name: &MemberName,
+    machines: &Machines,
+) -> Result<()> {
+    if !settings.sync.strict || settings.sync_mode() == SyncMode::Off {
+        return Ok(());
+    }
+    let stores_commits = |it: &&Member| {
+        let can_confirm = it.doc.is_streaming() && it.doc.tags.allows_sync();
+        cluster.is_led_by(&it.name) || (can_confirm && !machines.unreachable.contains(&it.name))
+    };
+    let is_needed = cluster.members.get(name).filter(stores_commits).is_some()
+        || (cluster.sync.active()).is_some_and(|key| key.has_member(&name.into()));
+    if is_needed && cluster.other_members(name).filter(stores_commits).count() < 2 {
+        bail!(
+            "without {name}, all commits would wait, because synchronous_mode_strict is on and no \
+             standby would remain",
+            hint = "add or repair another standby first, or accept commits that exist only on the \
+                    primary with pgherd edit-config -s synchronous_mode_strict=false"
+        );
+    }
+    Ok(())
 }
 
 /// The last synchronous standby need not be one that can be promoted.

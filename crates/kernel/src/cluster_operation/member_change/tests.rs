@@ -163,6 +163,42 @@ fn a_drain_that_would_block_commits_is_refused_or_can_be_cancelled() {
 }
 
 #[test]
+fn a_strict_cluster_keeps_its_last_standby_even_on_request() {
+    let mut settings = Settings::default();
+    (settings.sync.mode, settings.sync.strict) = (SyncMode::Quorum, true);
+    let three = || healthy().with_sync_standbys(SyncMode::Quorum, 1, &["b", "c"]);
+    let two = || {
+        recorded(healthy(), "c", RecordedState::Drained).with_sync_standbys(
+            SyncMode::Quorum,
+            0,
+            &["b"],
+        )
+    };
+    let stopped = |case: Case| case.with_member("b", |it| it.replication_state = None);
+    for (case, member, is_accepted) in [
+        (three(), "a", true),
+        (three(), "b", true),
+        (stopped(three()), "b", true),
+        (stopped(three()), "c", false),
+        (two(), "a", false),
+        (two(), "b", false),
+        (two(), "c", true),
+        (stopped(two()), "b", false),
+    ] {
+        for action in [MemberAction::Drain, MemberAction::Remove] {
+            let request = OperationRequest::Member {
+                member: member.into(),
+                action,
+                allow_degraded: true,
+                machines: Machines::default(),
+            };
+            let result = plan(&case.cluster, &settings, &request, WallTime(1));
+            assert_eq!(result.is_ok(), is_accepted, "{request:?}: {result:?}");
+        }
+    }
+}
+
+#[test]
 fn a_name_must_match_exactly_unless_only_its_slot_remains() {
     let case = healthy().with_cluster(|it| {
         it.status.retain_slots = ["b", "long_gone"].map(Into::into).into();
