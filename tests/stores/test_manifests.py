@@ -2,6 +2,7 @@
 
 import base64
 import dataclasses
+import json
 import os
 import re
 import subprocess
@@ -13,7 +14,7 @@ from psycopg.conninfo import make_conninfo
 from harness.clients import query_value
 from harness.config import PASSWORD
 from harness.init_cluster import MEMORY, InitCluster
-from harness.kubernetes import manifests
+from harness.kubernetes import Namespace, manifests
 from harness.network import Network
 from harness.paths import REPOSITORY
 from harness.processes import unprivileged
@@ -23,9 +24,14 @@ from harness.wait import wait_until
 from .kubernetes import KubernetesCluster
 
 
-def chart(namespace, values=""):
+def chart(namespace, values="", server=None):
+    """With a server, the templates can look up the objects of a running release."""
     command = [os.environ["PGHERD_TEST_HELM"], "template", "demo", REPOSITORY / "config/helm", "--namespace", namespace, "--set", f"image=pgherd,{values}"]
-    result = subprocess.run(command, check=False, capture_output=True, text=True, timeout=60)
+    environment = dict(os.environ)
+    if server:
+        command += ["--dry-run=server", "--kube-apiserver", server.rest.url, "--kube-ca-file", server.ca_file]
+        environment |= {"KUBECONFIG": os.devnull, "HELM_KUBETOKEN": server.rest.headers["Authorization"].split()[1]}
+    result = subprocess.run(command, check=False, capture_output=True, text=True, timeout=60, env=environment)
     assert result.returncode == 0, result.stderr
     return list(yaml.safe_load_all(result.stdout))
 
@@ -153,6 +159,39 @@ class TestManifests:
         assert strictness("replicas=2,withoutStandby=continue") == (False, None)
         with pytest.raises(AssertionError, match="withoutStandby"):
             strictness("replicas=2")
+
+    def test_an_upgrade_keeps_the_mode_unless_the_new_size_needs_a_choice(self, server):
+        def hooks(number, running, dynamic, values):
+            """Of the Job that applies `withoutStandby`; None if the upgrade is refused."""
+            namespace = Namespace(server, f"release{number}")
+            documents = chart(namespace.name, f"replicas={running},withoutStandby=wait")
+            file = find(documents, "ConfigMap", "demo-pgherd")
+            config = {"synchronous_mode": "quorum", "postgresql": yaml.safe_load(file["data"]["pgherd.yml"])["bootstrap"]["dcs"]["postgresql"], **dynamic}
+            state = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "demo-config", "annotations": {"config": json.dumps(config)}}}
+            for document in (file, state, find(documents, "StatefulSet"), find(documents, "Secret", "demo-passwords")):
+                namespace.create(document)
+            try:
+                return find(chart(namespace.name, values, server), "Job", "demo-parameters")["metadata"]["annotations"]["helm.sh/hook"]
+            except AssertionError as error:
+                if "withoutStandby" not in str(error):
+                    raise
+                return None
+
+        strict, pending = {"synchronous_mode_strict": True}, {"pgherd_pending_strict": True}
+        keeps, applies = "pre-rollback", "pre-rollback,pre-upgrade,post-install"
+        for number, (running, dynamic, values, expected) in enumerate([
+            (2, {}, "replicas=2", keeps),
+            (3, {}, "replicas=1", keeps),
+            (3, {}, "withoutStandby=wait", applies),
+            (3, strict, "replicas=2", keeps),
+            (3, strict, "replicas=1", None),
+            (3, strict, "replicas=1,withoutStandby=continue", applies),
+            (1, pending, "replicas=2", None),
+            (1, pending, "replicas=2,withoutStandby=wait", keeps),
+            (1, pending, "replicas=2,withoutStandby=continue", applies),
+            (1, pending, "replicas=3", keeps),
+        ]):
+            assert hooks(number, running, dynamic, values) == expected, (running, dynamic, values)
 
     @pytest.mark.smoke
     @pytest.mark.parametrize("value", ["replica=3", "withoutStandby=yes", "resources.limits.memory=2GB", "database=postgres", "backup.stanza=demo"])

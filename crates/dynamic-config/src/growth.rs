@@ -69,9 +69,10 @@ impl Standbys {
 }
 
 impl Growth {
-    /// Whether the cluster will become synchronous with its second database.
-    pub fn awaits_second_database(self) -> bool {
-        self.mode_for_databases == Some(1)
+    /// Whether a second database will enable a synchronous mode.
+    pub fn awaits_second_database(self, text: &str) -> bool {
+        let config = crate::object(text).unwrap_or_default();
+        self.mode_for_databases == Some(1) && config.get(MODE).and_then(crate::flag) != Some(false)
     }
 
     pub const fn is_strict_pending(self) -> bool {
@@ -81,10 +82,7 @@ impl Growth {
     /// Whether a second database would get a mode although no operator has chosen its strictness.
     pub fn needs_choice(self, text: &str) -> bool {
         let config = crate::object(text).unwrap_or_default();
-        self.awaits_second_database()
-            && !self.is_strict_pending
-            && !has(&config, STRICT)
-            && config.get(MODE).and_then(crate::flag) != Some(false)
+        self.awaits_second_database(text) && !self.is_strict_pending && !has(&config, STRICT)
     }
 
     /// The configuration that replaces `text`, if a change is due. `mode` is the one in `text`.

@@ -31,7 +31,7 @@ impl WithoutStandby {
     /// standby is synchronous.
     pub fn change(self, config: &DynamicConfig) -> Result<Value> {
         let sync = config.settings.sync;
-        if sync.mode == SyncMode::Off && !config.growth.awaits_second_database() {
+        if sync.mode == SyncMode::Off && !config.growth.awaits_second_database(&config.text) {
             bail!(
                 "--without-standby does not apply, because replication is asynchronous",
                 hint = "omit it, or first run pgherd edit-config -s synchronous_mode=quorum"

@@ -40,7 +40,8 @@
         pgherd_choice: "{{ pgherd_cluster.options.without_standby | default('wait' if pgherd_cluster.members | length > 2 else '') }}"
         # Only a single database without a chosen mode gets one. Any other cluster keeps its mode.
         pgherd_needs_choice: >-
-          {{ pgherd_dynamic.pgherd_mode_for_databases | default(0) == 1 and 'synchronous_mode_strict' not in pgherd_dynamic }}
+          {{ pgherd_dynamic.pgherd_mode_for_databases | default(0) == 1 and 'synchronous_mode_strict' not in pgherd_dynamic
+             and pgherd_dynamic.synchronous_mode | default(true) | string | lower not in ['false', 'off', 'no', '0'] }}
         pgherd_mode: "{{ ['--without-standby', pgherd_choice] if pgherd_choice and pgherd_needs_choice | bool else [] }}"
       delegate_to: "{{ pgherd_leaders | first }}"
       throttle: 1
