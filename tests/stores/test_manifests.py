@@ -29,7 +29,7 @@ def chart(namespace, values="", server=None):
     command = [os.environ["PGHERD_TEST_HELM"], "template", "demo", REPOSITORY / "config/helm", "--namespace", namespace, "--set", f"image=pgherd,{values}"]
     environment = dict(os.environ)
     if server:
-        command += ["--dry-run=server", "--kube-apiserver", server.rest.url, "--kube-ca-file", server.ca_file]
+        command += ["--dry-run=server", "--take-ownership", "--kube-apiserver", server.rest.url, "--kube-ca-file", server.ca_file]
         environment |= {"KUBECONFIG": os.devnull, "HELM_KUBETOKEN": server.rest.headers["Authorization"].split()[1]}
     result = subprocess.run(command, check=False, capture_output=True, text=True, timeout=60, env=environment)
     assert result.returncode == 0, result.stderr

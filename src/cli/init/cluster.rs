@@ -55,8 +55,8 @@ pub struct ClusterArguments {
     #[arg(long = "async", requires = "cluster", conflicts_with = "join")]
     asynchronous: bool,
     /// Whether commits wait while no standby is available, or continue on the primary alone.
-    /// Required for two database servers [default: wait].
-    #[arg(long, requires = "cluster", conflicts_with_all = ["join", "asynchronous"], value_name = "wait|continue", hide_possible_values = true)]
+    /// Required for two database servers; more default to wait.
+    #[arg(long, requires = "cluster", conflicts_with_all = ["join", "asynchronous"], value_name = "ACTION")]
     without_standby: Option<WithoutStandby>,
     /// Keep a primary that is frozen or unreachable for up to this time (at most 300), as during a
     /// live migration. Every failover after a power loss takes at least as long.

@@ -34,7 +34,7 @@ pub struct JoinTokenArguments {
     witness: bool,
     /// Whether commits wait while no standby is available, or continue on the primary alone.
     /// Required for the second database server, and for a standby cluster of two.
-    #[arg(long, value_name = "wait|continue", hide_possible_values = true)]
+    #[arg(long, value_name = "ACTION")]
     without_standby: Option<WithoutStandby>,
     /// Set a tag of the member, such as nofailover=true.
     #[arg(long = "tag", value_name = "NAME=VALUE", value_parser = tag, conflicts_with = "witness")]

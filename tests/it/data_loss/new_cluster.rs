@@ -22,7 +22,8 @@ fn prepare(nodes: usize, layout: &str) -> Cluster {
     let mut dcs = configuration(&file)["bootstrap"]["dcs"].take();
     let is_mode = |key: &str| MODE_KEYS.contains(&key) || key.starts_with("pgherd_");
     (dcs.as_object_mut().unwrap()).retain(|key, _| is_mode(key));
-    let cluster = Cluster::prepare(nodes, long_lease());
+    // In failsafe mode, a restarted standby stays out of elections for `ttl`.
+    let cluster = Cluster::prepare(nodes, options_with(20, 1, 5));
     bootstrap_with(&cluster, &dcs);
     cluster
 }
@@ -115,6 +116,6 @@ fn the_token_for_a_second_database_needs_a_choice_that_outlasts_the_growth() {
     token(&[&entry(1), "--without-standby", "continue"]).unwrap();
     token(&[&entry(2)]).unwrap();
 
-    cluster.nodes[1..].iter_mut().for_each(Node::start);
+    cluster.nodes[1..].iter_mut().for_each(|it| it.start());
     await_mode(&cluster, &json!(["quorum", false, true]));
 }

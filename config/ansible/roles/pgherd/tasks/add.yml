@@ -34,15 +34,16 @@
     # A cluster runs one member change at a time.
     - name: Run pgherd join-token
       ansible.builtin.command:
-        argv: "{{ pgherd_client + ['join-token', pgherd_state.entry] + (['--witness'] if pgherd_is_witness else ['--voter'] if pgherd_voter | bool else []) + pgherd_mode }}"
+        argv: "{{ pgherd_client + ['join-token', pgherd_state.entry] + pgherd_role + pgherd_mode }}"
       vars:
         pgherd_dynamic: "{{ pgherd_config.stdout | from_yaml }}"
         pgherd_choice: "{{ pgherd_cluster.options.without_standby | default('wait' if pgherd_cluster.members | length > 2 else '') }}"
         # Only a single database without a chosen mode gets one. Any other cluster keeps its mode.
-        pgherd_needs_choice: >-
-          {{ pgherd_dynamic.pgherd_mode_for_databases | default(0) == 1 and 'synchronous_mode_strict' not in pgherd_dynamic
-             and pgherd_dynamic.synchronous_mode | default(true) | string | lower not in ['false', 'off', 'no', '0'] }}
-        pgherd_mode: "{{ ['--without-standby', pgherd_choice] if pgherd_choice and pgherd_needs_choice | bool else [] }}"
+        pgherd_mode: >-
+          {{ ['--without-standby', pgherd_choice]
+             if pgherd_choice and pgherd_dynamic.pgherd_mode_for_databases | default(0) == 1 and 'synchronous_mode_strict' not in pgherd_dynamic
+             and pgherd_dynamic.synchronous_mode | default(true) | string | lower not in ['false', 'off', 'no', '0'] else [] }}
+        pgherd_role: "{{ ['--witness'] if pgherd_is_witness else ['--voter'] if pgherd_voter | bool else [] }}"
       delegate_to: "{{ pgherd_leaders | first }}"
       throttle: 1
       register: pgherd_invited
