@@ -25,7 +25,7 @@ def test_a_member_is_drained_and_removed(cluster: BusyCluster) -> None:
     primary = cluster.wait_for_writes()
     (other,) = cluster.others(old, primary)
     assert old not in cluster.synchronous_standbys()
-    assert "--allow-degraded" in cluster.cli("member", "drain", other.name).stderr
+    assert "synchronous_mode_strict=false" in cluster.cli("member", "drain", other.name, "--allow-degraded").stderr
 
     old.terminate()
     wait_until("its key has expired", lambda: not cluster.key(f"members/{old.name}"))

@@ -5,14 +5,14 @@ import pytest
 from harness.clients import missing_rows
 from harness.wait import wait_until
 from upgrade.binaries import OLD
-from upgrade.cluster import has_line
+from upgrade.cluster import STRICT_QUORUM, has_line
 
 from .cluster import FINISH, REVERT, Accident, BackupCluster
 
 
 @pytest.mark.smoke
 def test_a_dropped_table_returns_on_every_member(cluster: BackupCluster) -> None:
-    cluster.patch_config({"postgresql": {"parameters": {"work_mem": "9MB"}}})
+    cluster.patch_config(STRICT_QUORUM | {"postgresql": {"parameters": {"work_mem": "9MB"}}})
     with cluster.writers() as writers:
         accident = Accident(cluster, writers)
         output = cluster.run(*accident.command)

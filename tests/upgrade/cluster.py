@@ -26,6 +26,8 @@ from .binaries import NEW, OLD, Binaries, installed
 
 DYNAMIC = {"ttl": 10, "loop_wait": 2, "retry_timeout": 3, "synchronous_mode": True, "postgresql": {"use_pg_rewind": True}}
 ASYNCHRONOUS = DYNAMIC | {"synchronous_mode": False}
+# The mode of three databases from `pgherd init`.
+STRICT_QUORUM = {"synchronous_mode": "quorum", "synchronous_mode_strict": True, "failsafe_mode": True}
 UPGRADE = ("upgrade", "--to", str(NEW), "--force")
 CHECK = ("upgrade", "--to", str(NEW), "--check")
 CONFIRM = ("upgrade", "--confirm", "--force")

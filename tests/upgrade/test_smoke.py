@@ -6,10 +6,11 @@ from pathlib import Path
 import pytest
 
 from harness.products import Product
+from harness.wait import wait_until
 
 from .archive import ArchiveCluster
 from .binaries import NEW, OLD
-from .cluster import REVERT, UPGRADE
+from .cluster import REVERT, STRICT_QUORUM, UPGRADE
 
 
 @pytest.mark.smoke
@@ -20,6 +21,8 @@ def test_upgrade_and_revert(scratch_dir: Path, pgherd: Product) -> None:
             node.overrides = {"postgresql": {"tls": {"ca_keys": [key]}}}
             node.write_config()
         primary = cluster.bootstrap()
+        cluster.patch_config(STRICT_QUORUM)
+        wait_until("both standbys are synchronous", lambda: len(cluster.synchronous_standbys()) == 2)
         cluster.archive_wal()
         inodes, rows = cluster.inodes(), primary.query("SELECT id FROM ledger")
 
