@@ -3,6 +3,7 @@
 mod busy_checkpointer;
 mod deposed_primary;
 mod foreign_receiver;
+mod new_cluster;
 mod partial_archive;
 mod restored_dcs;
 mod restored_snapshot;

@@ -9,10 +9,11 @@
 //! - Sections and keys: `settings`, `timings`, `postgresql`, `networks`, `sockets`, `roles`,
 //!   `scripts`, `slots`, `standby_cluster` and `backup`.
 //! - Parsing and diagnostics: `values`, `findings` and `nearest`.
-//! - Whole documents: `history` and `redaction`.
+//! - Whole documents: `history`, `growth` and `redaction`.
 
 mod backup;
 mod findings;
+pub mod growth;
 pub mod history;
 mod nearest;
 mod networks;
@@ -55,6 +56,7 @@ pub struct DynamicConfig {
     /// What the server publishes for other sites. It comes from the `site_role` key.
     pub site_role: Option<SiteRole>,
     pub backup: BackupSchedule,
+    pub growth: growth::Growth,
     pub analyze_after_promotion: bool,
     pub prewarm_standbys: bool,
 }
@@ -68,6 +70,7 @@ impl Default for DynamicConfig {
             standby_cluster: None,
             site_role: None,
             backup: BackupSchedule::default(),
+            growth: growth::Growth::default(),
             analyze_after_promotion: false,
             prewarm_standbys: false,
         }
@@ -135,6 +138,7 @@ pub fn read(text: &str, before: &DynamicConfig, all_pgherd: bool) -> Result<Chec
         standby_cluster,
         site_role: None,
         backup: backup::read(&document, &before.backup),
+        growth: growth::read(&document, before.growth),
         analyze_after_promotion: document.flag(
             "analyze_after_promotion",
             false,

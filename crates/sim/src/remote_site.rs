@@ -157,7 +157,7 @@ impl World {
         self.ttl_longest() + REACTION_MS
     }
 
-    /// The operator, and S15: at most one site accepts writes.
+    /// The operator, and S16: at most one site accepts writes.
     pub(crate) fn remote_site_tick(&mut self) {
         let (now, site) = (self.now, &mut self.remote_site);
         site.promoted.take_if(|(_, until)| *until <= now);
@@ -170,7 +170,7 @@ impl World {
             && is_exclusive
         {
             self.fail(format!(
-                "S15: n{} accepts writes, and so does the other site",
+                "S16: n{} accepts writes, and so does the other site",
                 n + 1
             ));
         }
