@@ -16,6 +16,7 @@ pub trait BackgroundRecord: Clone + Send + 'static {
     const SUBJECT: &'static str;
     /// What the next agent may not notice without the record.
     const UNNOTICED: &'static str;
+    const WRITE_INTERVAL_MIN: Duration = Duration::ZERO;
 
     fn file(&self) -> &StateFile;
 
@@ -37,6 +38,7 @@ pub trait BackgroundRecord: Clone + Send + 'static {
                 let written = spawn_blocking(move || record.write(value.as_ref())).await;
                 let Ok(Err(cause)) = written else {
                     STATE_FILE_UNWRITABLE.clear_for(Self::SUBJECT);
+                    tokio::time::sleep(Self::WRITE_INTERVAL_MIN).await;
                     continue;
                 };
                 let text = format!(

@@ -411,11 +411,12 @@ impl<'v> UpkeepPlanner<'v> {
 
     /// Positions change constantly, so they are written once per `loop_wait`. After the loss of the
     /// leader they are written immediately, because a member that cannot be probed is ranked by its
-    /// key.
+    /// key. An election in a new DCS waits for them.
     fn positions_due_at(&self, written_at: Instant) -> Instant {
         let observed_at = self.view.postgres.when();
         match self.view.history.leaderless_since() {
             Some(lost_at) if written_at < lost_at && observed_at >= Some(lost_at) => lost_at,
+            Some(_) if self.view.is_in_new_dcs() => written_at,
             _ => written_at + self.view.settings.loop_wait,
         }
     }

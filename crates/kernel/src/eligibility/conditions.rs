@@ -124,8 +124,10 @@ pub fn unfenced_members(it: &Facts) -> Option<Verdict> {
     let (view, _) = it.local?;
     let members = view.unfenced_members(it.cluster);
     let is_overridden = it.is_forced() && it.request.is_some_and(|key| key.primary_is_down);
-    (!members.is_empty() && !is_overridden).then(|| {
-        Verdict::hold(Reason::PrimaryMayBeRunning {
+    (!members.is_empty() && !is_overridden).then(|| Verdict {
+        // The other members may be waiting for this position.
+        needs_observation: it.position.is_zero(),
+        ..Verdict::hold(Reason::PrimaryMayBeRunning {
             members: members.into_iter().collect(),
             is_new_dcs: view.is_in_new_dcs(),
         })
