@@ -456,7 +456,9 @@ fn the_key_is_rewritten_before_a_renamed_member_is_promoted() {
     let case = key(
         mode(
             replica()
-                .with_server(|server| server.sync.names = PENDING_NAMES.into())
+                .with_server(|server| {
+                    (server.sync.names, server.sync.managed) = (PENDING_NAMES.into(), true)
+                })
                 .locked(),
             SyncMode::Quorum,
         ),
