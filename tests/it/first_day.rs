@@ -412,7 +412,7 @@ fn a_cluster_regains_its_leader_after_a_rename_or_a_major_upgrade() {
     });
     eventually(PATIENCE, "the member runs as an ineligible standby", || {
         let member = cluster.keys().get("members/two")?.json();
-        (member["state"] == "running" && cluster.nodes[0].reason() == "NotSynchronous")
+        (member["state"] == "running" && cluster.nodes[0].reason() == "ForeignTimeline")
             .then_some(())
     });
     let arguments: Vec<_> = command.split(' ').chain(["--force"]).collect();
