@@ -348,8 +348,8 @@ impl Reason {
                 hint = "start a member that has this WAL, or accept the data loss with {failover}"
             ),
             Self::ForeignTimeline { timeline, primary } => err!(
-                "this member was promoted to timeline {timeline} outside pgherd, and may lack the \
-                 commits of the last primary {primary}",
+                "the cluster has no record of this member's promotion to timeline {timeline}, so it \
+                 may lack the commits of the last primary {primary}",
                 hint = "start {primary} or one of its standbys, or accept the data loss with \
                         {failover}"
             ),
