@@ -148,7 +148,9 @@ impl Change {
         let is_blocked_site = self.primary_is_down
             && cluster.site.source.is_none()
             && settings_of(&cluster).remote_site.is_some();
-        if leader.is_none() && !is_failed_site && !is_blocked_site {
+        // The members of a standby cluster may all be stopped for a rewind from a lost source.
+        let awaits_source = self.primary_is_down && cluster.site.source.is_some();
+        if leader.is_none() && !is_failed_site && !is_blocked_site && !awaits_source {
             bail!("This cluster has no leader");
         }
         if self.is_done(&cluster, leader) && is_standby(&cluster) == self.section.is_object() {

@@ -23,6 +23,7 @@
 use crate::leader::{switchover, terminating};
 use crate::lineage::divergence;
 use crate::replica::{diverged, upstream};
+use crate::site_role::promotion;
 use crate::state::dcs_rollback::ClusterRole;
 use crate::state::update::ViewUpdate;
 use crate::steps::{follow_leader, set_upstream, start_unless_failing, write_once};
@@ -193,11 +194,13 @@ pub fn former_primary(view: &View, now: Instant) -> Option<Verdict> {
 }
 
 /// A restored configuration may predate the promotion of this cluster, whose commits the remote
-/// primary does not have.
+/// primary does not have. A cluster whose promotion is wanted needs a standby leader to decide it,
+/// even if the source is lost.
 fn may_rewind(view: &View) -> bool {
     let rewindable = view.control().is_some_and(|control| control.rewindable);
     view.settings.rewind.use_pg_rewind == Some(true)
         && rewindable
+        && !promotion::is_wanted(view)
         && view.remote().is_some()
         && view.dcs_rollback.role() != ClusterRole::Restored
         && view.dcs_rollback.current().is_none()

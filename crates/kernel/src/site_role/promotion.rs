@@ -35,9 +35,13 @@ pub enum Source {
     },
 }
 
+/// An operator has removed `standby_cluster`, which is still in effect.
+pub fn is_wanted(view: &View) -> bool {
+    view.remote_site.record.source.is_some() && view.settings.standby_section.is_none()
+}
+
 pub fn is_requested(view: &View) -> bool {
-    let (settings, record) = (&view.settings, &view.remote_site.record);
-    record.source.is_some() && settings.standby_section.is_none() && record.refusal.is_none()
+    is_wanted(view) && view.remote_site.record.refusal.is_none()
 }
 
 /// The approval or the refusal; `None` while the decision has to wait.
@@ -146,10 +150,13 @@ fn lacking_wal<'r>(view: &View, mut source: impl Iterator<Item = &'r SiteServer>
 
 /// A refusal, for the member key of the standby leader.
 pub fn trouble(view: &View, now: Instant) -> Option<Error> {
-    let record = &view.remote_site.record;
-    let is_shown =
-        record.source.is_some() && view.settings.standby_section.is_none() && view.leads(now);
-    let refusal = record.refusal.clone().filter(|_| is_shown)?;
+    let is_shown = is_wanted(view) && view.leads(now);
+    let refusal = view
+        .remote_site
+        .record
+        .refusal
+        .clone()
+        .filter(|_| is_shown)?;
     let trouble = refusal.context("the promotion of this standby cluster was refused");
     Some(trouble.with_hint("to remain a standby cluster, run pgherd demote-cluster"))
 }
