@@ -292,6 +292,9 @@ fn a_duplicate_timeline_that_was_never_compared_wins_no_election() {
         assert!(!is_writable(&cluster.nodes[1]), "it was promoted");
         has_reported(&cluster.nodes[1], "ForeignTimeline").then_some(())
     });
+    cluster.nodes[0].start();
+    assert_eq!(cluster.await_primary(), 0);
+    assert_rows(&cluster.nodes[0], 1..=12);
 }
 
 #[test]

@@ -73,7 +73,8 @@ pub struct MemberDoc {
     /// pgherd extension: the member has given a failsafe acknowledgement, or may have before it
     /// started, and does not take over until that has expired.
     pub failsafe_hold: bool,
-    /// pgherd extension: the data directory belongs to another cluster.
+    /// pgherd extension: the data directory belongs to another cluster, or may be on another timeline
+    /// with the ID of the cluster's.
     pub has_foreign_data: bool,
     /// pgherd extension: the member may act as the leader, although it shows no running primary.
     pub may_be_leader: bool,

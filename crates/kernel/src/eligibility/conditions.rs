@@ -175,7 +175,11 @@ pub fn lost_wal(it: &Facts) -> Option<Verdict> {
 
 /// The member was promoted outside pgherd, and another member was the cluster's last primary.
 pub fn foreign_timeline(it: &Facts) -> Option<Verdict> {
-    let (view, _) = it.local?;
+    let Some((view, _)) = it.local else {
+        let is_foreign = it.cluster.doc_of(it.name)?.has_foreign_data;
+        let cause = "its WAL may not be the cluster's".into();
+        return is_foreign.then(|| Verdict::hold(Reason::Ineligible { cause }));
+    };
     let (primary, timeline) = origin::rival(view, it.cluster)?;
     Some(Verdict::hold(Reason::ForeignTimeline { timeline, primary }))
 }

@@ -8,6 +8,7 @@
 
 use crate::View;
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use pgherd_types::{Cluster, ControlData, Member, MemberName, Operation, Timeline, WalComparison};
 
 /// What the history shows about the promotion that began the local timeline.
@@ -63,6 +64,12 @@ pub fn rival(view: &View, cluster: &Cluster) -> Option<(MemberName, Timeline)> {
     let is_comparable = has_reliable_history(view) && !view.system_id_changed(cluster);
     (is_other && is_comparable && (ours == *theirs || is_unreserved))
         .then(|| (primary.clone(), ours))
+}
+
+/// Another member must not stream from this one in an election, although the timeline IDs are equal.
+pub fn may_have_foreign_wal(view: &View) -> bool {
+    let has_rival = |cluster: &Arc<Cluster>| rival(view, cluster).is_some();
+    view.cluster.get().is_some_and(has_rival) && is_unverified_primary(view)
 }
 
 pub fn has_reliable_history(view: &View) -> bool {

@@ -1,6 +1,7 @@
 //! The status that this node publishes: its member key, its role and its state.
 
 use crate::eligibility::table;
+use crate::lineage::origin;
 use crate::report::{history, progress, troubles};
 use crate::state::operator_requests::PendingRequest;
 use crate::sync::duty;
@@ -91,7 +92,8 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         supports_challenges: true,
         heartbeat: None,
         failsafe_hold: false,
-        has_foreign_data: matches!(verdict.reason, crate::Reason::ForeignData { .. }),
+        has_foreign_data: matches!(verdict.reason, crate::Reason::ForeignData { .. })
+            || origin::may_have_foreign_wal(view),
         may_be_leader: may_be_leader(view, now),
         delays_replay: running
             .is_some_and(|it| it.in_recovery && (it.delays_replay || it.replay_paused)),
