@@ -50,7 +50,9 @@ fn text(path: &str, value: &Value) -> String {
 
 /// Returns the parsed configuration, or `None` if the value is invalid.
 fn parsed(key: &str, value: &Value) -> Option<String> {
-    let checked = checked(&text(key, value));
+    let mut checked = checked(&text(key, value));
+    // This copy of the section keeps its spelling.
+    checked.config.settings.standby_section = None;
     checked
         .config_errors
         .is_empty()

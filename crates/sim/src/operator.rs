@@ -508,9 +508,15 @@ impl World {
     ) -> OperationEnd {
         let may_restore = methods != CloneMethods::BasebackupOnly;
         let backup = self.base_backup.clone().filter(|_| may_restore);
-        let Some(copy) = backup.or_else(|| Some(self.data_of(from, n)?.1)) else {
+        let source = self.data_of(from, n).filter(|_| backup.is_none());
+        // The clone of a restored disk lacks the same WAL.
+        let lost = (source.as_ref()).and_then(|(m, _)| self.nodes.get(*m)?.lost_by_restore.clone());
+        let Some(copy) = backup.or(source.map(|(_, data)| data)) else {
             return OperationEnd::Failed("the source is unreachable".into());
         };
+        if lost.is_some() {
+            self.nodes[n].lost_by_restore = lost;
+        }
         let is_requested = std::mem::take(&mut self.checks.evidence[n].reinitialization_requested);
         if replace {
             self.check_replacement(n);

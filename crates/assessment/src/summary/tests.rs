@@ -363,8 +363,8 @@ fn no_manual_failover_is_recommended_while_the_other_site_blocks_it() {
             .contains("--candidate")
     };
     assert!(recommends(&case));
-    case.reasons[0].1 = "BlockedByRemoteSite";
-    assert!(!recommends(&case));
+    let blocked = json!({"pgherd": {"reason": {"id": "BlockedByRemoteSite"}}});
+    assert!(!recommends(&case.reports("pg2", blocked)));
 }
 
 #[test]

@@ -245,8 +245,9 @@ impl World {
 
     /// Node `n` was the primary of a timeline that has lost covered WAL without a manual failover.
     fn has_unaccepted_loss(&self, n: usize) -> bool {
-        self.nodes[n].recorded_protected.is_some_and(|it| {
-            self.checks.guarantee.truncated.contains(&it.timeline)
+        self.nodes[n].pg.data.as_ref().is_some_and(|it| {
+            (!it.standby_signal || it.former_primary_on == Some(it.timeline))
+                && self.checks.guarantee.truncated.contains(&it.timeline)
                 && !(self.etcd.cluster.status.accepted_losses).contains(&it.timeline)
         })
     }
