@@ -8,7 +8,7 @@
 //! runs rolling restarts and major upgrades; `--like RestoredTimelineIgnored` runs restores.
 //! `--disturbances` runs single faults on all stores. `--outages` runs failures of a busy primary, and
 //! `--workload` adds the workload to every random run. `--two-sites` runs a cluster whose standby
-//! cluster is cut off or promoted.
+//! cluster is unreachable or promoted.
 
 use pgherd_sim::checkers::exemptions::Baseline;
 
