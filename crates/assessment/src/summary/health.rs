@@ -231,7 +231,11 @@ fn blocked_commits(observed: &Observed) -> Option<Problem> {
     let hint = match names(observed.standbys().filter(|member| member.is_operational())) {
         running if running.is_empty() => "start a standby".to_owned(),
         running => format!(
-            "check the link from {} to {}, and see {}",
+            "{}check the link from {} to {}, and see {}",
+            match standbys.is_empty() && observed.standbys().any(|it| streams(&it)) {
+                true => "wait until a standby has caught up; if none does, ",
+                false => "",
+            },
             leader.name(),
             running.join(", "),
             leader.diagnostics()
