@@ -373,6 +373,7 @@ fn become_member(view: &mut View, member: &Member, now: Now) {
     view.server = ServerHistory::default();
     view.service = Default::default();
     view.lineage = LineageMemory::default();
+    view.known_cluster = None;
     view.disks = DiskMemory::default();
 }
 
