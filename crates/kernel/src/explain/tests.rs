@@ -52,6 +52,17 @@ fn the_member_with_the_most_wal_is_eligible_and_the_other_gets_a_reason() {
 }
 
 #[test]
+fn the_record_of_the_dcs_does_not_hold_back_another_member() {
+    let (mut view, now) = following(900, 1000).build();
+    view.me.dcs_location = "etcd3:/service/demo/".into();
+    view.remember_cluster(now.mono);
+    assert_eq!(
+        shown(&candidates(&view, now)),
+        "a:!PeerAhead b:leads LeaderWithLock c:Acquiring"
+    );
+}
+
+#[test]
 fn every_cause_of_ineligibility_is_reported() {
     let tagged = |name: &'static str| {
         following(1000, 1000).with_cluster(move |cluster| {
