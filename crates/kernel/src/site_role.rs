@@ -12,7 +12,8 @@
 //! - `servers`: what a report shows.
 //!
 //! Timeline IDs cannot order the sites, because each site assigns them independently in its own
-//! failovers. They are compared only with a site that publishes no term, or if neither has one.
+//! failovers. They are compared only with a site that publishes no term, or if the terms do not
+//! show which promotion was the later one.
 
 pub mod clearance;
 pub mod promotion;

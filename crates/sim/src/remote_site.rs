@@ -11,7 +11,7 @@ use pgherd_kernel::Observation;
 use pgherd_types::site_record::{
     SiteQuery, SiteRecord, SiteReport, SiteResponse, SiteRole, SiteSample, SiteServer, SiteTerm,
 };
-use pgherd_types::{Cluster, Instant, Lsn, StandbyCluster, SystemId, Timeline, WallTime};
+use pgherd_types::{Cluster, Instant, Lsn, StandbyCluster, SystemId, Timeline};
 
 /// Any other host in `remote_site` belongs to a standby cluster that was never set up.
 const HOST: &str = "second";
@@ -139,7 +139,7 @@ impl World {
         let data = self.nodes.iter().filter_map(|node| node.pg.data.as_ref());
         let term = SiteTerm {
             promoted_from: data.map(|it| it.timeline.0).min().unwrap_or(1),
-            since: WallTime(0),
+            since: self.clocks(0).wall,
         };
         let site = &mut self.remote_site;
         site.cut_until = site.cut_until.max(cut_until);

@@ -61,9 +61,18 @@ impl SiteRecord {
 /// clocks decide only between promotions that did not follow from each other.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct SiteTerm {
-    /// Zero if the site has always been the primary one.
+    /// Zero if the site has been the primary one since its record was created.
     pub promoted_from: u32,
     pub since: WallTime,
+}
+
+impl SiteTerm {
+    /// A site without a recorded promotion may have had one before its record was created, so its
+    /// term precedes only the promotions since then.
+    pub fn is_comparable_with(self, other: Self) -> bool {
+        let (earlier, later) = (self.min(other), self.max(other));
+        later.promoted_from > 0 && (earlier.promoted_from > 0 || earlier.since <= later.since)
+    }
 }
 
 /// A server of the site that has taken over.

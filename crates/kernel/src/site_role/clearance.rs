@@ -81,7 +81,7 @@ pub fn find_successor(view: &View, report: &SiteReport) -> Option<Successor> {
     let own = view.remote_site.record.term;
     let timeline = own_timeline(view)?;
     let later_term = |it: &SiteSample| match it.role {
-        Some(SiteRole::Primary(term)) if term.promoted_from.max(own.promoted_from) > 0 => {
+        Some(SiteRole::Primary(term)) if term.is_comparable_with(own) => {
             (term > own).then_some(term)
         }
         _ if it.in_recovery => None,

@@ -97,7 +97,7 @@ fn decide_promotion(view: &View, cluster: &Cluster, record: &mut SiteRecord, now
     let Some(decision) = promotion::decision(view, now.mono) else {
         return;
     };
-    record.primary_is_down = false;
+    let is_stated = core::mem::take(&mut record.primary_is_down);
     record.refusal = decision.err();
     if record.refusal.is_none() {
         record.source = None;
@@ -108,8 +108,13 @@ fn decide_promotion(view: &View, cluster: &Cluster, record: &mut SiteRecord, now
             _ => latest,
         });
         begin_term(view, record, previous, now.wall);
-        for host in view.settings.remote_site.iter().flat_map(hosts) {
-            record.known_hosts.entry(host).or_default();
+        if is_stated {
+            // A lost site is no replica of this one, so no start waits for it until it has responded.
+            record.known_hosts.clear();
+        } else {
+            for host in view.settings.remote_site.iter().flat_map(hosts) {
+                record.known_hosts.entry(host).or_default();
+            }
         }
     }
 }

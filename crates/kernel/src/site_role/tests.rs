@@ -107,6 +107,8 @@ fn a_promotion_needs_a_fenced_source_or_a_statement_that_nothing_contradicts() {
             if let Some(it) = written {
                 assert!(!it.primary_is_down, "a statement applies once");
                 assert_eq!(it.refusal.is_none(), it.term > term(0));
+                let replaces_lost_site = is_stated && it.refusal.is_none();
+                assert_eq!(it.known_hosts.is_empty(), replaces_lost_site);
             }
         }
     }
@@ -192,6 +194,15 @@ fn an_ordinary_failover_is_not_delayed() {
     let (mut view, now) = booted(|_| ()).build();
     view.remote_site.clear(now.mono);
     assert_eq!(decide(&view, now).role, Action::Acquire);
+}
+
+#[test]
+fn a_term_from_before_the_record_was_created_does_not_overrule_a_later_timeline() {
+    let case = with_record(primary(), |it| it.term.since = WallTime(6));
+    let case = case.with_server(|it| it.timeline = Some(Timeline(3)));
+    let role = Some(SiteRole::Primary(term(1)));
+    let (view, _) = reported(case, sample(false, role, 1000));
+    assert_eq!(clearance::successor(&view), None);
 }
 
 #[test]
