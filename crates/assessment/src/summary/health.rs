@@ -241,7 +241,9 @@ fn blocked_commits(observed: &Observed) -> Option<Problem> {
             leader.diagnostics()
         ),
     };
-    let waiver = match is_strict && leader.key.doc.pgherd.is_some() {
+    // The command must change the `sync` key. Two of three machines take the managed store with them.
+    let has_dcs = !leader.has_lost_dcs() && !observed.is_outdated;
+    let waiver = match is_strict && has_dcs && leader.key.doc.pgherd.is_some() {
         true => "; to accept possible data loss instead, run pgherd continue-without-standby",
         false => "",
     };
