@@ -66,7 +66,7 @@ fn a_standby_that_has_replayed_past_the_fork_serves_no_queries() {
     cluster.nodes[old].kill_node();
     cluster.nodes[old].revoke_lease();
     assert!(pg_ctl(&cluster.nodes[new], "start"));
-    let request = json!({"candidate": cluster.nodes[new].name});
+    let request = json!({"candidate": cluster.nodes[new].name, "primary_is_down": true});
     eventually(PATIENCE, "the other standby is promoted", || {
         send(&cluster.nodes[new], "POST", "/failover", &request);
         (cluster.nodes[new].check("/primary") == Some(200)).then_some(())

@@ -3,6 +3,7 @@
 
 use crate::conditions::node::STANDBY_NAME_SHARED;
 use pgherd_log_once::{Change, LogOnce};
+use pgherd_types::sync::PLACEHOLDER;
 use pgherd_types::{
     DcsWrite, Error, LocalCommits, MemberName, PostgresState, SyncMode, SyncName, SyncNames,
     SyncWrite, log_warning,
@@ -25,7 +26,7 @@ impl SyncLog {
         if !wait {
             self.commits_wait.resolve();
         } else if let Some(running) = postgres.and_then(PostgresState::running)
-            && !running.sync.waiting.is_empty()
+            && !(running.sync.waiting.is_empty() && running.sync.names.contains(PLACEHOLDER))
             && self.commits_wait.is_first()
         {
             let names = &running.sync.names;
