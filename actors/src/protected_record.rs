@@ -9,7 +9,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-/// One line with the system identifier, the timeline and the position.
+/// One line with the system identifier, the timeline and the position. It may end with
+/// `unreplicated`.
 #[derive(Clone, Debug)]
 pub struct ProtectedRecord {
     file: StateFile,
@@ -29,6 +30,7 @@ impl ProtectedRecord {
             system: SystemId(words.next()?.parse().ok()?),
             timeline: Timeline(words.next()?.parse().ok()?),
             lsn: Lsn(words.next()?.parse().ok()?),
+            is_unreplicated: words.next() == Some("unreplicated"),
         })
     }
 }
@@ -45,7 +47,12 @@ impl BackgroundRecord for ProtectedRecord {
     }
 
     fn encode(it: &Protected) -> String {
-        format!("{} {} {}\n", it.system.0, it.timeline.0, it.lsn.0)
+        let kind = if it.is_unreplicated {
+            " unreplicated"
+        } else {
+            ""
+        };
+        format!("{} {} {}{kind}\n", it.system.0, it.timeline.0, it.lsn.0)
     }
 }
 
@@ -61,6 +68,7 @@ mod tests {
             system: SystemId(7),
             timeline: Timeline(2),
             lsn: Lsn(1 << 40),
+            is_unreplicated: true,
         };
         for written in [Some(protected), None] {
             record.write(written.as_ref()).unwrap();

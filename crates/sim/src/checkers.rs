@@ -139,6 +139,8 @@ pub struct Checks {
     pub early_failovers: BTreeSet<Timeline>,
     /// The timelines on which a commit was acknowledged, unless an operator had overridden a guarantee.
     pub protected_timelines: BTreeSet<Timeline>,
+    /// The timelines whose asynchronous primary has run after an operator had stopped every standby.
+    pub timelines_run_alone: BTreeSet<Timeline>,
     /// The end of every commit record, acknowledged or not.
     pub commit_records: BTreeSet<(Timeline, u64)>,
     /// The timelines that the next promotion skipped while the guarantee was in effect.
@@ -178,6 +180,7 @@ impl Checks {
             interruptions: vec![Default::default(); nodes],
             early_failovers: BTreeSet::new(),
             protected_timelines: BTreeSet::new(),
+            timelines_run_alone: BTreeSet::new(),
             commit_records: BTreeSet::new(),
             skipped_timelines: BTreeSet::new(),
             has_replicated_across_sites: false,

@@ -605,6 +605,7 @@ impl World {
                     self.pg_stop_fast(n);
                 }
                 self.nodes[n].down += 1;
+                self.nodes[n].was_shut_down = true;
                 let inc = self.nodes[n].inc;
                 self.push(
                     self.now,

@@ -228,6 +228,8 @@ pub struct Node {
     /// The fence order for which PostgreSQL has already been stopped.
     pub fence_stopped: Option<FenceOrder>,
     /// The node is exempt from S1 until this time, for this cause.
+    /// An operator has stopped the service at some time in this run.
+    pub was_shut_down: bool,
     /// The postmaster that an operator has last started with `pg_ctl`.
     pub manual_pid: Option<u64>,
     pub exempt_until: Option<(u64, Exemption)>,
@@ -342,6 +344,7 @@ impl Node {
             fence_at: u64::MAX,
             address: AddressClaim::Absent,
             fence_stopped: None,
+            was_shut_down: false,
             manual_pid: None,
             exempt_until: None,
             disturbed_at: 0,

@@ -125,7 +125,9 @@ impl View {
         let flushed = flushed.filter(|_| observed_at >= Some(read_at.min(leaderless_since)));
         let serving = postgres.serving();
         self.lineage.has_streamed &= !matches!(postgres.server, Server::Stopped | Server::Starting);
-        self.lineage.has_streamed |= serving.is_some_and(|it| it.streaming);
+        // After the shutdown of the primary, the upstream can only be another standby.
+        self.lineage.has_streamed |=
+            cluster.status.ended_on.is_none() && serving.is_some_and(|it| it.streaming);
         let local = match serving {
             Some(running) => running.timeline.zip(running.position()),
             None => postgres

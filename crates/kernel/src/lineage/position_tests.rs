@@ -140,6 +140,32 @@ fn only_a_standby_that_was_streaming_may_lack_the_end_of_a_clean_shutdown() {
 }
 
 #[test]
+fn streaming_from_another_standby_after_the_shutdown_does_not_count() {
+    let (view, _) = election(SyncMode::Off, 0, &["a"])
+        .with_cluster(|it| (it.status.ended_on, it.status.optime) = (Some(T1), Lsn(1200)))
+        .with_server(|it| it.streaming = true)
+        .build();
+    assert!(!view.lineage.has_streamed);
+}
+
+#[test]
+fn an_asynchronous_primary_protects_its_wal_while_every_standby_is_stopped() {
+    let protected = |stopped: &[&str]| {
+        let mut case =
+            primary().with_server(|it| (it.flushed, it.walsenders) = (Lsn(5000), vec![]));
+        for name in stopped {
+            case = case.with_member(name, |doc| doc.shutting_down = true);
+        }
+        let (view, _) = case.build();
+        view.lineage
+            .protected()
+            .map(|it| (it.lsn, it.is_unreplicated))
+    };
+    assert_eq!(protected(&["b"]), None);
+    assert_eq!(protected(&["b", "c"]), Some((Lsn(5000), true)));
+}
+
+#[test]
 fn a_superseded_timeline_wins_only_a_synchronous_election() {
     let case = |mode| promoted_elsewhere(election(mode, 0, &["a"]), 1000).unlocked();
     check(case(SyncMode::Off), "Hold", "TimelineBehind");
@@ -200,6 +226,7 @@ fn wal_is_protected_once_postgresql_and_the_sync_key_both_vouch_for_it() {
 fn protected_wal_is_rewound_only_after_a_manual_failover() {
     let case = |lsn| {
         let protected = Protected {
+            is_unreplicated: false,
             system: SYSTEM,
             timeline: T1,
             lsn: Lsn(lsn),

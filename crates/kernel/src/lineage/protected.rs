@@ -7,6 +7,9 @@
 //! Every rightful successor has that WAL. If the next timeline begins earlier, only the former
 //! primary may have the commits in between.
 //!
+//! An asynchronous primary records its own position while an operator has stopped every standby. A
+//! managed store loses its quorum with them, so they may start first and know nothing of that WAL.
+//!
 //! A leader that a manual failover has promoted lists the timeline that it has ended in the `status`
 //! key. That accepts the loss.
 
@@ -23,15 +26,28 @@ impl View {
     pub(crate) fn note_protected(&mut self, state: &PostgresState) {
         let protected = || {
             let primary = state.running().filter(|it| !it.in_recovery)?;
+            let is_unreplicated = self.runs_alone(primary);
             Some(Protected {
+                is_unreplicated,
                 system: state.control()?.system_id,
                 timeline: primary.timeline?,
-                lsn: self.protected_lsn(primary)?,
+                lsn: match is_unreplicated {
+                    true => primary.flushed,
+                    false => self.protected_lsn(primary)?,
+                },
             })
         };
         if let Some(protected) = protected() {
             self.lineage.protected_up_to(protected);
         }
+    }
+
+    fn runs_alone(&self, primary: &RunningServer) -> bool {
+        let mut peers = self.peers.api_urls().peekable();
+        self.settings.sync_mode() == SyncMode::Off
+            && primary.walsenders.is_empty()
+            && peers.peek().is_some()
+            && peers.all(|(name, _)| self.peers.has_left(name))
     }
 
     /// The highest position at which PostgreSQL would have acknowledged a commit, and that every
@@ -85,6 +101,7 @@ pub(crate) fn unaccepted_loss(view: &View, cluster: &Cluster, found: &Diverged) 
         system,
         timeline,
         lsn,
+        is_unreplicated,
     } = view.lineage.protected()?;
     let mut rows = cluster.current_history().iter();
     let is_continued = rows.any(|row| row.timeline == timeline && lsn <= row.switch_lsn);
@@ -93,7 +110,7 @@ pub(crate) fn unaccepted_loss(view: &View, cluster: &Cluster, found: &Diverged) 
         || Some(timeline) < cluster.restored_timeline()
         || recovered.is_some_and(|it| timeline < it.timeline)
         || view.settings.standby_cluster.is_some()
-        || view.settings.sync_mode() == SyncMode::Off;
+        || (view.settings.sync_mode() == SyncMode::Off && !is_unreplicated);
     let is_local = view.system_id() == Some(system) && found.timeline == timeline;
     (is_local && !is_continued && !is_accepted).then_some(lsn)
 }

@@ -70,9 +70,8 @@ fn unknown_timeline() -> Error {
 
 fn protected_commits(end: Lsn) -> Error {
     err!(
-        "the leader lacks WAL up to {end} that synchronous standbys had confirmed, so this may be \
-         the only copy of acknowledged commits and it is not rewound or reinitialized \
-         automatically",
+        "the leader lacks WAL up to {end} that a failover should have kept, so this may be the \
+         only copy of acknowledged commits and it is not rewound or reinitialized automatically",
         hint = "save any data you need, then accept the loss with pgherd reinit"
     )
 }

@@ -8,12 +8,14 @@ use pgherd_types::{Error, Instant, Lsn, MemberName, Operation, SystemId, Timelin
 /// Positions are ordered by their timeline first.
 pub type Position = (Timeline, Lsn);
 
-/// The quorum guarantee covers this primary's WAL up to this position. It is persisted.
+/// No automatic rewind discards this primary's WAL up to this position. It is persisted.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct Protected {
     pub system: SystemId,
     pub timeline: Timeline,
     pub lsn: Lsn,
+    /// It was written while every standby was stopped. Otherwise the quorum guarantee covers it.
+    pub is_unreplicated: bool,
 }
 
 /// What the standbys have flushed of the timeline on which this node was last the primary.

@@ -190,7 +190,8 @@ impl Evidence {
         }
         self.standby_position = position;
         self.has_streamed &= !matches!(state.server, Server::Stopped | Server::Starting);
-        self.has_streamed |= standby.is_some_and(|it| it.streaming);
+        let has_ended = (self.cluster.as_ref()).is_none_or(|it| it.status.ended_on.is_some());
+        self.has_streamed |= !has_ended && standby.is_some_and(|it| it.streaming);
         self.postgres = Some(Arc::clone(state));
     }
 }

@@ -24,6 +24,20 @@ impl World {
         self.ttl_longest() + self.ms(2 * s.loop_wait + s.primary_race_backoff) + WORK_MS
     }
 
+    /// Runs after every event. A member that has started again cannot always report that at once.
+    pub(super) fn note_lone_primary(&mut self) {
+        let Some(leader) = self.nodes.iter().position(|it| it.pg.writable) else {
+            return;
+        };
+        let is_stopped = |n: usize| self.nodes[n].was_shut_down;
+        let mut others = (0..self.nodes.len()).filter(|n| *n != leader);
+        let is_asynchronous = self.evidence(leader).sync_mode == SyncMode::Off;
+        if is_asynchronous && others.all(|n| is_stopped(n) && self.nodes[n].pg.receiver.is_none()) {
+            let timeline = self.held(leader).map(|(timeline, _)| timeline);
+            self.checks.timelines_run_alone.extend(timeline);
+        }
+    }
+
     /// L1: after the faults are healed, a primary becomes available in time and stays available.
     pub fn check_serving(&mut self) {
         if self.now < self.setup.heal_at {
@@ -243,11 +257,13 @@ impl World {
         !is_repaired || oldest_row.is_some_and(|row| timeline < row.timeline)
     }
 
-    /// Node `n` was the primary of a timeline that has lost covered WAL without a manual failover.
+    /// Node `n` was the primary of a timeline that has lost WAL without a manual failover, and
+    /// that WAL was covered, or was written after an operator had stopped every standby.
     fn has_unaccepted_loss(&self, n: usize) -> bool {
         self.nodes[n].pg.data.as_ref().is_some_and(|it| {
             (!it.standby_signal || it.former_primary_on == Some(it.timeline))
-                && self.checks.guarantee.truncated.contains(&it.timeline)
+                && (self.checks.guarantee.truncated.contains(&it.timeline)
+                    || self.checks.timelines_run_alone.contains(&it.timeline))
                 && !(self.etcd.cluster.status.accepted_losses).contains(&it.timeline)
         })
     }

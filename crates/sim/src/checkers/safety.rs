@@ -24,6 +24,7 @@ impl World {
         self.check_one_address();
         self.check_timelines_grow();
         self.check_winner_has_all_commits();
+        self.note_lone_primary();
         self.check_serving();
         self.check_leader_exists();
         self.check_commits_continue();
