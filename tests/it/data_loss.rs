@@ -7,6 +7,7 @@ mod new_cluster;
 mod partial_archive;
 mod restored_dcs;
 mod restored_snapshot;
+mod stopped_standbys;
 mod unknown_timeline;
 mod unreplicated_commits;
 mod wiped_member;
