@@ -50,8 +50,15 @@ impl Node {
         } = startup;
         // Maintenance mode stays on until the `config` key shows otherwise.
         settings.pause |= records.paused;
-        let mut view = View::new(me, settings, records.leader_grant, now);
-        view.sync.inherits_writes = records.leader_grant.is_some();
+        // A grant from another DCS proves no lock in this one.
+        let former_dcs = records
+            .known_cluster
+            .as_ref()
+            .and_then(|it| it.dcs.as_ref());
+        let has_moved = former_dcs.is_some_and(|it| *it != me.dcs_location);
+        let leader_grant = records.leader_grant.filter(|_| !has_moved);
+        let mut view = View::new(me, settings, leader_grant, now);
+        view.sync.inherits_writes = leader_grant.is_some();
         if records.continues_without_standby {
             view.sync.waiver = Waiver::Granted;
         }
