@@ -145,6 +145,7 @@ impl World {
             self.note_evidence(n, fact);
         }
         self.forget_sync_key(n, fact.as_mut());
+        self.forget_published_positions(n, fact.as_mut());
         let settings = self.changed_settings(n, fact.as_ref());
         if let Some(settings) = &settings {
             self.checks.evidence[n].settings_changed(settings);

@@ -202,7 +202,10 @@ impl World {
             .detail(now, || format!("   n{} call {id} sends {request:?}", n + 1));
         let lost_at = now + self.request_timeout();
         let delay = self.net.delay(&mut self.rng, End::Node(n), End::Etcd);
-        let delay = delay.filter(|_| !is_lost);
+        let mut delay = delay.filter(|_| !is_lost);
+        if self.setup.delays_takeovers && matches!(request, Request::TakeOver(..)) {
+            delay = delay.map(|delay| delay + self.rng.range(1000, 8000));
+        }
         if delay.is_none_or(|d| now + d >= lost_at) {
             self.schedule_timeout(n, inc, id, attempt, lost_at);
         }

@@ -276,7 +276,10 @@ impl InjectedBug {
                 setup.settings.maximum_lag_on_failover = u64::MAX / 2;
                 setup
             }
-            Self::RevisionNotCompared => Setup::flapping(seed, SyncMode::On, self.faults()),
+            Self::RevisionNotCompared => Setup {
+                delays_takeovers: true,
+                ..Setup::flapping(seed, SyncMode::On, self.faults())
+            },
             Self::TrafficIgnored => Setup::with_failing_connections(seed),
 
             Self::HeartbeatOfLeaderIgnored | Self::SlowDcsConfirms => Setup::with_broken_link(seed),

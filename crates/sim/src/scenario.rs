@@ -74,6 +74,8 @@ pub struct Setup {
     pub operation: Option<Workload>,
     /// Pods keep being marked for deletion, but no kubelet stops them.
     pub deletes_pods: bool,
+    /// A request to take over the leader key spends seconds in the network.
+    pub delays_takeovers: bool,
     /// Set in runs with a single fault.
     pub cost_limit: Option<CostLimit>,
     /// The fault at this time hits the primary, and no other member is impaired (L10, L12).
@@ -417,6 +419,7 @@ impl Setup {
             has_user_slot: false,
             operation: None,
             deletes_pods: false,
+            delays_takeovers: false,
             cost_limit: None,
             ends_early: false,
             outage_at: None,

@@ -204,6 +204,18 @@ impl World {
             agent.kernel.view_mut().sync.last_key = None;
         }
     }
+
+    /// Part of the injected bugs that make a vote too low. The positions that the primary
+    /// published disqualify nearly every such vote, so the standbys do not see them.
+    pub fn forget_published_positions(&self, n: usize, fact: Option<&mut Observation>) {
+        use InjectedBug::{PositionReadTooEarly, VoteDuringReplay, VoteNotOnDisk};
+        if let Some(PositionReadTooEarly | VoteDuringReplay | VoteNotOnDisk) = self.setup.injected
+            && let Some(Observation::Cluster { cluster, .. }) = fact
+            && !cluster.is_led_by(&self.nodes[n].me.name)
+        {
+            std::sync::Arc::make_mut(cluster).status.flushed.clear();
+        }
+    }
 }
 
 #[cfg(test)]

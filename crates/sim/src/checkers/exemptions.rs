@@ -131,7 +131,9 @@ const MEASUREMENT_ERROR: u64 = 2;
 const SAMPLING_ERROR: u64 = 5;
 
 impl Exemption {
-    /// The number of runs that used the exemption, in the order of [`Baseline`].
+    /// The number of runs that used the exemption, in the order of [`Baseline`]. The numbers for
+    /// `UndetectableDiskRestore`, `RestoredVoter`, `UnacceptedLoss` and `UnfencedMember` are
+    /// estimated from fewer seeds.
     pub fn measured(self) -> [u64; 5] {
         match self {
             Self::LeaderKeyRemoved => [4, 1, 0, 0, 1],
@@ -160,7 +162,7 @@ impl Exemption {
             Self::PromotionBackoff => [7, 1, 2, 0, 1],
             Self::AwaitedFence => [50, 6, 2, 0, 9],
             Self::MissedExpiry => [5, 7, 15, 0, 6],
-            Self::UnfencedMember => [0, 0, 0, 0, 0],
+            Self::UnfencedMember => [19, 8, 8, 0, 8],
             Self::RaceBackoff => [0, 0, 0, 0, 0],
             Self::UnverifiableHolder => [0, 0, 0, 0, 0],
             Self::PositionsAfterRollback => [4, 0, 0, 0, 0],
