@@ -159,8 +159,7 @@ impl Placement<'_> {
                 && it.doc.tags.allows_sync()
                 && sync.cross_site.allows(sites.0, sites.1)
         };
-        let is_strict = sync.strict && self.settings.sync_mode() != SyncMode::Off;
-        is_strict && !self.survivors(lost_site).any(may_be_synchronous)
+        self.settings.is_strict() && !self.survivors(lost_site).any(may_be_synchronous)
     }
 
     fn machine_without_site(&self) -> Option<&str> {

@@ -7,7 +7,7 @@
 use crate::verdict::Verdict;
 use crate::{Reason, View};
 use core::time::Duration;
-use pgherd_types::{Backoff, Cluster, Instant, Operation, SyncMode, SyncName};
+use pgherd_types::{Backoff, Cluster, Instant, Operation, SyncName};
 
 const DELAY_MAX: Duration = Duration::from_secs(10);
 
@@ -48,7 +48,7 @@ fn is_needed(view: &View, cluster: &Cluster) -> bool {
         .leader_member()
         .is_some_and(|leader| leader.name != view.me.name && leader.doc.is_running());
     let is_requested = cluster.manual().is_some_and(|key| key.schedule.is_none());
-    let is_strict = view.settings.sync_mode() != SyncMode::Off && view.settings.sync.strict;
+    let is_strict = view.settings.is_strict();
     let commits_wait = cluster.sync.active().map_or(is_strict, |key| {
         key.standbys.contains(&SyncName::from(&view.me.name))
             || (is_strict && key.standbys.is_empty())

@@ -12,14 +12,11 @@
 
 use super::lost_wal::{complete_records_end, is_record_end};
 use crate::View;
-use crate::state::lineage::Position;
-use alloc::collections::BTreeMap;
+use crate::state::lineage::{Position, Positions, raise};
 use pgherd_types::{
     Cluster, Lsn, MemberDoc, MemberName, PostgresState, RunningServer, StatusKey, SyncName,
     WalSender,
 };
-
-type Positions = BTreeMap<MemberName, Position>;
 
 impl View {
     /// Records what the standbys of this primary have confirmed.
@@ -124,11 +121,6 @@ pub(crate) fn known(view: &View, published: &StatusKey) -> Positions {
         raise(&mut positions, name.clone(), *position);
     }
     positions
-}
-
-fn raise(positions: &mut Positions, name: MemberName, position: Position) {
-    let known = positions.entry(name).or_insert(position);
-    *known = position.max(*known);
 }
 
 /// Whether `wanted` has the last position of a standby that has failed. Its machine may be reverted

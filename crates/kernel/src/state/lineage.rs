@@ -7,6 +7,13 @@ use pgherd_types::{Error, Instant, Lsn, MemberName, Operation, SystemId, Timelin
 
 /// Positions are ordered by their timeline first.
 pub type Position = (Timeline, Lsn);
+pub type Positions = BTreeMap<MemberName, Position>;
+
+/// Records the position, unless the member has a later one.
+pub fn raise(positions: &mut Positions, member: MemberName, position: Position) {
+    let known = positions.entry(member).or_insert(position);
+    *known = position.max(*known);
+}
 
 /// No automatic rewind discards this primary's WAL up to this position. It is persisted.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -22,7 +29,7 @@ pub struct Protected {
 #[derive(Clone, Debug, Default)]
 pub struct Confirmations {
     system: Option<SystemId>,
-    positions: BTreeMap<MemberName, Position>,
+    positions: Positions,
     /// The slots through which members streamed at the last observation.
     pub active_slots: Vec<(MemberName, String)>,
 }
@@ -36,8 +43,7 @@ impl Confirmations {
     }
 
     pub fn raise(&mut self, member: MemberName, position: Position) {
-        let known = self.positions.entry(member).or_insert(position);
-        *known = position.max(*known);
+        raise(&mut self.positions, member, position);
     }
 
     pub fn of(&self, system: Option<SystemId>) -> impl Iterator<Item = (&MemberName, &Position)> {

@@ -3,8 +3,8 @@
 use super::needs_no_leader;
 use crate::cluster_operation::preconditions::{require_idle, require_support};
 use pgherd_types::{
-    Cluster, Lag, Machines, Member, MemberAction, MemberChange, MemberName, Result, Settings,
-    SyncMode, bail, err, suggestion,
+    Cluster, Lag, Machines, Member, MemberAction, MemberChange, MemberName, Result, Settings, bail,
+    err, suggestion,
 };
 
 /// Keeps the key far below the size limit of every DCS.
@@ -170,7 +170,7 @@ fn require_standby_in_strict_mode(
     name: &MemberName,
     machines: &Machines,
 ) -> Result<()> {
-    if !settings.sync.strict || settings.sync_mode() == SyncMode::Off {
+    if !settings.is_strict() {
         return Ok(());
     }
     let stores_commits = |it: &&Member| {

@@ -6,7 +6,7 @@ use alloc::boxed::Box;
 use alloc::vec;
 use pgherd_types::{
     Cluster, ClusterOperation, Ending, Keep, Member, MemberName, RecoveryEnd, Restore,
-    RestorePhase, RestoreTarget, Result, Settings, Stage, SyncMode, bail, err,
+    RestorePhase, RestoreTarget, Result, Settings, Stage, bail, err,
 };
 
 const WITHOUT_KEPT: &str = "with --keep none, the current data survives only in the repository";
@@ -158,8 +158,9 @@ fn kept(
                 )
             })?,
     };
-    let is_strict = settings.sync_mode() != SyncMode::Off && settings.sync.strict;
-    if is_strict && standbys().all(|it| it.name == kept.name || !it.doc.tags.allows_sync()) {
+    if settings.is_strict()
+        && standbys().all(|it| it.name == kept.name || !it.doc.tags.allows_sync())
+    {
         bail!(
             "commits would wait for {}, which stays stopped until --finish",
             kept.name,

@@ -6,7 +6,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use pgherd_types::{
     Cluster, Error, Keep, Member, MemberName, Result, RunningServer, Settings, StandbyNames,
-    SyncMode, SyncName, Upgrade, WaitedFor, err,
+    SyncName, Upgrade, WaitedFor, err,
 };
 
 /// Applies the operator's choice to an upgrade of all standbys.
@@ -121,7 +121,7 @@ pub(super) fn obstacle(
     let can_acknowledge = |it: &Member| {
         it.doc.tags.allows_sync() && !all_standbys(upgrade).any(|source| cascades_from(it, source))
     };
-    let is_strict = settings.sync.strict && settings.sync_mode() != SyncMode::Off;
+    let is_strict = settings.is_strict();
     let cause = if !cluster.members.get(name)?.doc.tags.allows_promotion() {
         "a revert would have to promote it, which its tags forbid".to_owned()
     } else if let Some(follower) = others().find(|it| cascades_from(it, name)) {
