@@ -29,11 +29,10 @@ pub enum Token {
 
 impl Token {
     pub fn encode(&self) -> String {
-        // Without the latest fields, earlier releases can read the token too.
+        // Without the latest field, the previous release can read the token too.
         let version = match self {
             Self::NewCluster(plan) if plan.without_standby.is_some() => VERSION,
-            Self::NewCluster(plan) if plan.store_port.is_some() => 6,
-            _ => 5,
+            _ => VERSION - 1,
         };
         format!(
             "pgherd{version}-{}",
