@@ -28,8 +28,8 @@
 //!   of `status`, `history` or `sync` can arrive late. The new leader overwrites it with its first
 //!   write. This cannot cause split-brain, because only the leader key authorizes a primary.
 //! - Expiry depends on the wall clocks of the etcd members: one computes the expiry time, and
-//!   etcd's leader enforces it. The agent adds 1 s to each TTL and logs a warning if the clock skew
-//!   is larger, because the lock could then expire before the primary is fenced.
+//!   etcd's leader enforces it. The agent therefore adds the measured clock skew to each TTL
+//!   (`survey`).
 
 mod kv;
 mod leader;
@@ -60,6 +60,8 @@ pub(crate) struct Etcd2 {
     /// The number of requests for the leader key in progress.
     acquiring: Cell<u32>,
     last_reading: RefCell<LastReading>,
+    /// Added to the TTL of every key.
+    skew_allowance_s: Cell<u64>,
 }
 
 impl Etcd2 {
@@ -71,6 +73,7 @@ impl Etcd2 {
             leases: Leases::default(),
             acquiring: Cell::new(0),
             last_reading: RefCell::default(),
+            skew_allowance_s: Cell::new(survey::SKEW_ALLOWANCE_MIN_S),
         }
     }
 }

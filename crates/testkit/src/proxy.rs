@@ -46,6 +46,8 @@ pub enum Spoil {
     Status(u16),
     /// Replaces the status and the body, regardless of the request's outcome.
     Instead(u16, &'static str),
+    /// Replaces the value of the `Date` header, as if the server had another clock.
+    Date(&'static str),
 }
 
 /// State shared by all connections of a proxy.
@@ -286,6 +288,12 @@ async fn spoiled(how: Spoil, bytes: &[u8]) -> (Vec<u8>, bool) {
                 .and_then(|rest| rest.get(3..))
             {
                 bytes = [b"HTTP/1.1 ", status.to_string().as_bytes(), rest].concat();
+            }
+        }
+        Spoil::Date(date) => {
+            const HEADER: &[u8] = b"\r\nDate: ";
+            if let Some(at) = bytes.windows(HEADER.len()).position(|w| w == HEADER) {
+                bytes[at + HEADER.len()..][..date.len()].copy_from_slice(date.as_bytes());
             }
         }
         Spoil::Instead(status, body) => {

@@ -143,7 +143,7 @@ impl Etcd2 {
     async fn renew_leader_key(&self, lease: LeaseId, deadline: Instant) -> DcsResult<Instant> {
         let Some((last_write, ttl_s)) = self
             .leases
-            .with(lease, |state| (state.leader, state.key_ttl_s()))
+            .with(lease, |state| (state.leader, self.padded_ttl_s(state)))
         else {
             return Err(DcsError::LeaseExpired);
         };
@@ -232,7 +232,7 @@ impl Etcd2 {
         };
         let key = self.layout.my_member();
         let tag = self.leases.tag(lease).ok_or(DcsError::LeaseExpired)?;
-        let ttl_s = state.key_ttl_s();
+        let ttl_s = self.padded_ttl_s(&state);
         // The next agent on this host uses the tag to determine whether it owns the leader key.
         let tag_is_current = state.leader_in_tag == tag.leader;
         let renewal = |document: &str, modified: i64| {
@@ -370,7 +370,9 @@ impl Etcd2 {
     /// If this agent exits during bootstrap, the claim expires and another member can try.
     async fn renew_claim(&self, lease: LeaseId, deadline: Instant) -> DcsResult<()> {
         let claim = self.leases.with(lease, |state| {
-            state.claim.map(|created| (created, state.key_ttl_s()))
+            state
+                .claim
+                .map(|created| (created, self.padded_ttl_s(state)))
         });
         let Some((created, ttl_s)) = claim.flatten() else {
             return Ok(());

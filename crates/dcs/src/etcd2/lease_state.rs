@@ -8,13 +8,6 @@ use crate::emulated_lease::tag::Tag;
 use crate::etcd::failure::Failure;
 use pgherd_types::{Instant, LeaseId};
 
-/// The allowance for clock skew: keys get a TTL this many seconds longer than pgherd relies on.
-///
-/// The etcd member that receives a write computes the expiry time from its own clock. The etcd
-/// leader removes the key when its own clock reaches that time, so clock skew can make the key
-/// expire early.
-pub(super) const CLOCK_SKEW_MAX_S: u64 = 1;
-
 impl LastWrite {
     pub(super) fn of(node: &Node, at: Instant) -> Self {
         Self {
@@ -25,14 +18,13 @@ impl LastWrite {
     }
 }
 
-impl LeaseState {
-    /// The TTL that the keys get in etcd.
-    pub(super) fn key_ttl_s(&self) -> u64 {
-        self.ttl_s + CLOCK_SKEW_MAX_S
-    }
-}
-
 impl Etcd2 {
+    /// The TTL that the keys get in etcd. It exceeds the one that pgherd relies on, because clock
+    /// skew can make a key expire early (`super::survey`).
+    pub(super) fn padded_ttl_s(&self, state: &LeaseState) -> u64 {
+        state.ttl_s + self.skew_allowance_s.get()
+    }
+
     /// True if the node is the leader key that was confirmed on this lease.
     pub(super) fn is_leader_key_of(&self, lease: LeaseId, node: &Node) -> bool {
         let is_confirmed = self
@@ -70,7 +62,7 @@ impl Etcd2 {
         lease: LeaseId,
         deadline: Instant,
     ) -> Result<Option<u64>, Failure> {
-        if let Some(ttl_s) = self.leases.with(lease, |state| state.key_ttl_s()) {
+        if let Some(ttl_s) = self.leases.with(lease, |state| self.padded_ttl_s(state)) {
             return Ok(Some(ttl_s));
         }
         let snapshot = self.read_snapshot(deadline).await?;
@@ -95,18 +87,8 @@ impl Etcd2 {
             leader_in_tag: tag.leader,
             ..LeaseState::new(tag.ttl_s)
         };
-        let ttl_s = state.key_ttl_s();
+        let ttl_s = self.padded_ttl_s(&state);
         self.leases.adopt(lease, state);
         Ok(Some(ttl_s))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn keys_outlive_the_lease_by_the_allowed_clock_skew() {
-        assert_eq!(LeaseState::new(30).key_ttl_s(), 31);
     }
 }

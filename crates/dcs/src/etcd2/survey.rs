@@ -1,10 +1,11 @@
 //! Reads the state of etcd: its members, whose addresses become endpoints, and their clocks.
 //!
-//! With too much clock skew, keys expire earlier than pgherd assumes (see `CLOCK_SKEW_MAX_S`). The
-//! host of the etcd leader does not matter here, because a new etcd leader does not extend TTLs.
+//! The member that receives a write computes the expiry time from its own clock, and etcd's leader
+//! removes the key when its own clock reaches that time. A key can therefore expire early by the
+//! difference between any two clocks, so that difference is added to every TTL. The host of the etcd
+//! leader does not matter here, because a new etcd leader does not extend TTLs.
 
 use super::Etcd2;
-use super::lease_state::CLOCK_SKEW_MAX_S;
 use super::request::send;
 use super::wire::Request;
 use crate::etcd::failure::Failure;
@@ -15,6 +16,9 @@ use serde::Deserialize;
 use std::rc::Rc;
 use std::time::Duration;
 
+/// Members report whole seconds, so a skew of less than 2 s can go unnoticed. This allowance and the
+/// margin of the fence cover 1 s each.
+pub(super) const SKEW_ALLOWANCE_MIN_S: u64 = 1;
 /// How long one member may take to report its time.
 const CLOCK_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -54,7 +58,7 @@ impl Etcd2 {
                 deadline,
             )
             .await;
-        let troubles = self.clock_problem(deadline).await.into_iter().collect();
+        let troubles = self.allow_for_skew(deadline).await.into_iter().collect();
         Ok(DcsSurvey {
             members: u32::try_from(members.len()).unwrap_or(u32::MAX),
             troubles,
@@ -62,19 +66,25 @@ impl Etcd2 {
         })
     }
 
-    /// Returns a warning if the clock skew is too large.
-    async fn clock_problem(&self, deadline: Instant) -> Option<Error> {
+    /// Adapts the TTL of the keys to the clock skew, and returns a warning if that is large.
+    async fn allow_for_skew(&self, deadline: Instant) -> Option<Error> {
         let endpoints = self.client.transport.endpoints.order(boottime());
         let requests = endpoints.iter().map(|at| self.clock_offset(at, deadline));
         let offsets = futures_util::future::join_all(requests).await;
         let clocks: Vec<ClockOffset> = offsets.into_iter().flatten().collect();
-        let difference_ms = smallest_difference_ms(&clocks);
-        let limit_ms = i64::try_from(CLOCK_SKEW_MAX_S * 1000).unwrap_or(i64::MAX);
-        (difference_ms > limit_ms).then(|| {
+        let skew = Skew::between(&clocks);
+        // The member that has not responded may be the one with the wrong clock.
+        let floor_s = match clocks.len() < endpoints.len() {
+            true => self.skew_allowance_s.get(),
+            false => SKEW_ALLOWANCE_MIN_S,
+        };
+        let allowance_s = skew.allowance_s().max(floor_s);
+        self.skew_allowance_s.set(allowance_s);
+        (skew.min_ms > SKEW_ALLOWANCE_MIN_S * 1000).then(|| {
             err!(
-                "the clocks of etcd's members differ by {} s or more, so the leader key may expire \
-                 too early with the v2 API",
-                difference_ms / 1000,
+                "the clocks of etcd's members differ by {} s or more, so the keys of the v2 API \
+                 get {allowance_s} s of additional TTL, which delays a failover",
+                skew.min_ms / 1000,
                 hint = "synchronize the clocks with NTP, or use etcd3"
             )
         })
@@ -102,13 +112,34 @@ impl Etcd2 {
     }
 }
 
-/// The smallest possible difference between the fastest and the slowest clock.
-fn smallest_difference_ms(clocks: &[ClockOffset]) -> i64 {
-    let slowest_max_ms = clocks.iter().map(|clock| clock.max_ms).min();
-    let fastest_min_ms = clocks.iter().map(|clock| clock.min_ms).max();
-    match (slowest_max_ms, fastest_min_ms) {
-        (Some(slowest), Some(fastest)) => (fastest - slowest).max(0),
-        _ => 0,
+/// The range of the difference between the fastest and the slowest clock.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+struct Skew {
+    min_ms: u64,
+    max_ms: u64,
+}
+
+impl Skew {
+    fn between(clocks: &[ClockOffset]) -> Self {
+        let largest = |difference: fn(&ClockOffset, &ClockOffset) -> i64| {
+            let pairs = clocks
+                .iter()
+                .flat_map(|a| clocks.iter().map(move |b| (a, b)));
+            let ms = pairs.map(|(fast, slow)| difference(fast, slow)).max();
+            ms.map_or(0, |ms| ms.max(0).unsigned_abs())
+        };
+        Self {
+            min_ms: largest(|fast, slow| fast.min_ms - slow.max_ms),
+            max_ms: largest(|fast, slow| fast.max_ms - slow.min_ms),
+        }
+    }
+
+    /// Clocks that may be equal add nothing, so that the width of the range delays no failover.
+    fn allowance_s(self) -> u64 {
+        match self.min_ms {
+            0 => 0,
+            _ => self.max_ms.div_ceil(1000),
+        }
     }
 }
 
@@ -117,16 +148,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clock_skew_is_reported_only_if_it_is_certain() {
+    fn a_certain_skew_gets_an_allowance_for_its_largest_possible_value() {
         let ahead = |min_ms, max_ms| ClockOffset { min_ms, max_ms };
-        assert_eq!(smallest_difference_ms(&[]), 0);
-        assert_eq!(
-            smallest_difference_ms(&[ahead(-500, 700), ahead(600, 1700)]),
-            0
-        );
-        assert_eq!(
-            smallest_difference_ms(&[ahead(-500, 700), ahead(4000, 5200), ahead(0, 900)]),
-            3300
-        );
+        assert_eq!(Skew::between(&[]), Skew::default());
+        let uncertain = Skew::between(&[ahead(-500, 700), ahead(600, 1700)]);
+        assert_eq!((uncertain.min_ms, uncertain.allowance_s()), (0, 0));
+        let certain = Skew::between(&[ahead(-500, 700), ahead(4000, 5200), ahead(0, 900)]);
+        assert_eq!((certain.min_ms, certain.allowance_s()), (3300, 6));
     }
 }

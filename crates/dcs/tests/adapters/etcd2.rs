@@ -8,7 +8,7 @@ use crate::contract::etcd_store::EtcdStore;
 use pgherd_dcs::WatchEnded;
 use pgherd_dcs::etcd::{EtcdApi, EtcdLogin, EtcdServer};
 use pgherd_testkit::etcd::{Etcd, EtcdSetup};
-use pgherd_testkit::proxy::Proxy;
+use pgherd_testkit::proxy::{Proxy, Spoil};
 use pgherd_types::{
     ChangeIndex, DcsError, DcsWrite, Initialize, LeaseId, MemberDoc, Revision, RevisionGuard,
     SyncWrite, SystemId, Timeline,
@@ -624,6 +624,33 @@ async fn a_watch_from_an_index_that_is_cleared_ends() {
         matches!(ended, WatchEnded::Compacted { oldest } if oldest > index),
         "{ended:?}"
     );
+}
+
+#[actix_rt::test]
+async fn the_leader_key_outlives_the_lease_by_the_measured_clock_skew() {
+    const SKEW: Duration = Duration::from_secs(300);
+    let etcd = one();
+    let slow_member = Proxy::start(etcd.port());
+    let date = jiff::fmt::rfc2822::DateTimePrinter::new()
+        .timestamp_to_rfc9110_string(&(jiff::Timestamp::now() - SKEW));
+    slow_member.spoil(Spoil::Date(date.unwrap().leak()));
+    let (a, lease) = joined("a", &[etcd.url(), slow_member.url()]).await;
+    a.acquire(lease, RevisionGuard::At(None), soon())
+        .await
+        .unwrap();
+    let remaining_after_survey = async || {
+        a.survey(true, soon()).await.unwrap();
+        assert_eq!(a.renew(lease, true, soon()).await.unwrap().ttl_ms, TTL_MS);
+        let remaining = a.leader_lease_remaining(lease, soon()).await;
+        remaining.unwrap().unwrap()
+    };
+    let compensated = TTL + SKEW / 2;
+    assert!(remaining_after_survey().await >= compensated);
+    // An unreachable member may still receive writes, or be etcd's leader.
+    slow_member.cut();
+    assert!(remaining_after_survey().await >= compensated);
+    slow_member.heal();
+    assert!(remaining_after_survey().await <= TTL + Duration::from_secs(2));
 }
 
 #[actix_rt::test]
