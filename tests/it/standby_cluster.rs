@@ -543,6 +543,18 @@ fn a_standby_cluster_is_not_promoted_beside_a_source_that_is_not_fenced() {
 }
 
 #[test]
+fn a_clean_shutdown_of_the_source_is_evidence_before_it_has_been_replayed() {
+    let (mut near, far, leader) = pair(1);
+    await_row(&far.nodes[1 - leader], 1);
+    let leader = &far.nodes[leader];
+    leader.sql("SELECT pg_wal_replay_pause()");
+    near.nodes[0].sql("INSERT INTO far VALUES (2)");
+    assert!(near.nodes[0].terminate().success());
+    assert_eq!(promote(leader, &[]), Ok(()));
+    await_row(leader, 2);
+}
+
+#[test]
 fn a_site_that_boots_without_its_link_stays_read_only_and_stops_once_it_is_superseded() {
     let (mut near, far, links) = two_sites(1);
     assert!(near.nodes[0].terminate().success());

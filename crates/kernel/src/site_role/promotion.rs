@@ -11,7 +11,8 @@ use core::time::Duration;
 use pgherd_types::site_record::{SiteReport, SiteResponse, SiteRole, SiteServer};
 use pgherd_types::{Error, Instant, err};
 
-/// How long a promotion waits without new WAL. A demotion may take 30 s before its shutdown.
+/// How long a promotion waits while no WAL is received or replayed. A demotion may take 30 s before
+/// its shutdown.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// A restart or a switchover in the source also begins with a clean shutdown.
 const SHUTDOWN_CONFIRMATION_DELAY: Duration = Duration::from_secs(15);
@@ -72,10 +73,19 @@ pub fn decision(view: &View, now: Instant) -> Option<Result<(), Error>> {
             return memory.report_since(confirmed_at).map(|_| Ok(()));
         }
         Source::Unknown { may_change, .. } if may_change && !is_overdue => return None,
-        Source::Unknown { cause, .. } => (
+        Source::Unknown { cause, may_change } => (
             cause.context("the primary of the source cluster is not known to be fenced"),
-            "make sure that it is down and stays down, and run pgherd promote-cluster \
-             --primary-is-down",
+            match may_change {
+                // The progress of a shutdown checkpoint cannot be observed from here.
+                true => {
+                    "run pgherd promote-cluster again once the other site is demoted or shut down; \
+                     if it hangs, stop it and add --primary-is-down"
+                }
+                false => {
+                    "make sure that it is down and stays down, and run pgherd promote-cluster \
+                     --primary-is-down"
+                }
+            },
         ),
     };
     Some(Err(cause.with_hint(hint)))

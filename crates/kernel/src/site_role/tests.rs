@@ -125,6 +125,25 @@ fn a_clean_shutdown_is_evidence_once_it_has_outlasted_a_restart() {
 }
 
 #[test]
+fn a_promotion_waits_for_as_long_as_replay_advances() {
+    let lagging = |replayed| promoting(false).with_server(|it| it.replayed = Lsn(replayed));
+    let SiteResponse::Sample(mut source) = sample(true, Some(SiteRole::StandbyLeader), 1000) else {
+        unreachable!()
+    };
+    source.timeline = Timeline(2);
+    let source = SiteResponse::Sample(source);
+    let (mut view, now) = reported(lagging(100), source.clone());
+    for (replayed, is_refused) in [(200, false), (300, false), (300, true)] {
+        let pending = view.remote_site.promotion.as_mut().unwrap();
+        pending.progress.1 = now.mono.minus(Duration::from_secs(60));
+        view.postgres = lagging(replayed).build().0.postgres;
+        report(&mut view, source.clone(), false, now);
+        let decision = promotion::decision(&view, now.mono);
+        assert_eq!(decision.is_some_and(|it| it.is_err()), is_refused);
+    }
+}
+
+#[test]
 fn a_refused_promotion_is_reported_and_not_evaluated_again() {
     let case = promoting(false).with_cluster(|it| it.site.refusal = Some("refused".into()));
     let (view, now) = reported(case, sample(true, Some(SiteRole::StandbyLeader), 1000));

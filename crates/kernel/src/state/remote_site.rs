@@ -29,8 +29,8 @@ pub struct RemoteSite {
 #[derive(Clone, Debug)]
 pub struct PendingPromotion {
     pub since: Instant,
-    /// The local WAL position, and since when it is unchanged.
-    pub progress: (Option<Lsn>, Instant),
+    /// The received and the replayed position, and since when they are unchanged.
+    pub progress: (Option<(Lsn, Lsn)>, Instant),
     /// Since when every report has shown a source that was shut down cleanly.
     pub shut_down_since: Option<Instant>,
 }

@@ -5,7 +5,7 @@ use crate::site_role::promotion::{self, Source};
 use crate::state::remote_site::PendingPromotion;
 use crate::state::view::View;
 use pgherd_types::site_record::SiteReport;
-use pgherd_types::{Cluster, Instant};
+use pgherd_types::{Cluster, Instant, Lsn};
 
 impl View {
     pub(super) fn site_read(&mut self, cluster: &Cluster, now: Instant) {
@@ -34,7 +34,7 @@ impl View {
             self.remote_site.successor = clearance::find_successor(self, &report);
         }
         let source = promotion::source(self, &report);
-        let position = self.serving().and_then(|it| it.position());
+        let position = self.standby_positions();
         if let Some(pending) = &mut self.remote_site.promotion {
             let since = pending.shut_down_since.unwrap_or(now);
             pending.shut_down_since = (source == Source::ShutDown).then_some(since);
@@ -58,17 +58,20 @@ impl View {
         if !clearance::applies(self) {
             self.remote_site.successor = None;
         }
-        let standby = self.serving().filter(|it| it.in_recovery);
-        let position = standby.map(|it| it.position());
-        let Some(position) = position.filter(|_| promotion::is_requested(self) && self.leads(now))
-        else {
+        let position = self.standby_positions();
+        if position.is_none() || !promotion::is_requested(self) || !self.leads(now) {
             self.remote_site.promotion = None;
             return;
-        };
+        }
         self.remote_site.promotion.get_or_insert(PendingPromotion {
             since: now,
             progress: (position, now),
             shut_down_since: None,
         });
+    }
+
+    fn standby_positions(&self) -> Option<(Lsn, Lsn)> {
+        let standby = self.serving().filter(|it| it.in_recovery)?;
+        Some((standby.received, standby.replayed))
     }
 }

@@ -1,9 +1,11 @@
 //! Queries the servers of other sites for their role and WAL position.
 
+use crate::data_dir::wal::wal_end;
 use crate::server::Postgres;
-use crate::server::session::{Session, own_address};
+use crate::server::session::Session;
 use crate::sql::replication;
 use futures_util::future::join_all;
+use pgherd_process::task::spawn_blocking;
 use pgherd_sql_client::connection::Address;
 use pgherd_sql_client::error::{SqlError, within};
 use pgherd_types::site_record::{
@@ -12,8 +14,10 @@ use pgherd_types::site_record::{
 use pgherd_types::{SystemId, Timeline, err};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 const TIMEOUT: Duration = SiteQuery::STEP_TIMEOUT;
 const SAMPLE: &str = "SELECT system_identifier, current_setting('cluster_name') AS name,
@@ -24,15 +28,10 @@ const SAMPLE: &str = "SELECT system_identifier, current_setting('cluster_name') 
     ELSE left(pg_walfile_name(pg_current_wal_lsn()), 8) END AS timeline";
 const SAMPLE_TABLES: &str = "pg_control_system() CROSS JOIN pg_control_checkpoint()
   CROSS JOIN pg_control_recovery() LEFT JOIN pg_stat_wal_receiver ON status = 'streaming'";
-/// Only a shutdown checkpoint is its own redo point. Its record has at most 128 bytes, plus a page
-/// header, which leaves no space for a transaction.
-const ENDS_WITH_SHUTDOWN: &str = "SELECT checkpoint_lsn = redo_lsn
-  AND GREATEST(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) - checkpoint_lsn <= 168
-FROM pg_control_checkpoint()";
 
 type Endpoint = (String, u16);
 
-pub async fn query_sites(server: &Postgres, query: &SiteQuery) -> SiteReport {
+pub async fn query_sites(server: &Arc<Postgres>, query: &SiteQuery) -> SiteReport {
     let listed = query.servers.iter();
     let responses = join_all(listed.map(|it| query_server(server, it, it))).await;
     let mut senders = BTreeMap::new();
@@ -51,21 +50,19 @@ pub async fn query_sites(server: &Postgres, query: &SiteQuery) -> SiteReport {
         response => *response == SiteResponse::Closed,
     };
     let ends_with_shutdown = match query.for_promotion && servers.iter().any(is_stopped) {
-        true => within(TIMEOUT, "restartpoint", ends_with_shutdown(server)).await,
-        false => Ok(false),
+        true => ends_with_shutdown(server).await,
+        false => Some(false),
     };
     SiteReport {
         servers,
-        ends_with_shutdown: ends_with_shutdown.ok(),
+        ends_with_shutdown,
     }
 }
 
-/// The control file shows the last replayed checkpoint only after a restartpoint. One that exceeds
-/// the timeout continues, and a later call finds its result.
-async fn ends_with_shutdown(server: &Postgres) -> Result<bool, SqlError> {
-    let session = Session::open(&server.current(), &own_address(server), TIMEOUT).await?;
-    session.rows("CHECKPOINT", TIMEOUT).await?;
-    Ok(session.column(ENDS_WITH_SHUTDOWN).await? == ["t"])
+async fn ends_with_shutdown(server: &Arc<Postgres>) -> Option<bool> {
+    let server = server.clone();
+    let read = spawn_blocking(move || wal_end::ends_with_shutdown(&server.options));
+    timeout(TIMEOUT, read).await.ok()?.ok()?.ok()
 }
 
 /// Also returns the server that this one streams from.

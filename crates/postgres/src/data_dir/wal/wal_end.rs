@@ -8,7 +8,7 @@
 use crate::data_dir::contents::observe_data_directory;
 use crate::data_dir::wal::timeline_files;
 use crate::data_dir::wal::wal_files::WalFiles;
-use crate::data_dir::wal::wal_reader::WalReader;
+use crate::data_dir::wal::wal_reader::{Record, WalReader};
 use crate::settings::options::PostgresOptions;
 use pgherd_types::{ControlData, DataDirectory, Lsn, Result, ResultExt, Timeline, bail, err};
 use std::path::PathBuf;
@@ -17,6 +17,12 @@ use std::time::Duration;
 /// After this time a second search may begin, in case the first one is blocked on a disk. The first
 /// one is not abandoned: its thread stores the result whenever it finishes.
 pub const WAL_SEARCH_TIMEOUT: Duration = Duration::from_secs(600);
+
+struct Tail {
+    end: (Timeline, Lsn),
+    /// `None` if no record follows the start of the search.
+    last: Option<Record>,
+}
 
 /// The end of the WAL of a stopped primary, or the reason why it cannot be determined.
 pub fn wal_end(options: &PostgresOptions, control: &ControlData) -> Result<Lsn> {
@@ -54,21 +60,22 @@ pub(crate) fn standby_wal_end(
     timeline: Timeline,
     replayed: Lsn,
 ) -> Result<(Timeline, Lsn)> {
-    end_after(options, timeline, replayed, replayed)
+    Ok(tail_after(options, timeline, replayed, replayed)?.end)
 }
 
 /// Searches from `begin`, and ignores the timelines that fork off before `replayed`.
-fn end_after(
+fn tail_after(
     options: &PostgresOptions,
     timeline: Timeline,
     begin: Lsn,
     replayed: Lsn,
-) -> Result<(Timeline, Lsn)> {
+) -> Result<Tail> {
     let files = WalFiles::of(options)?;
     let (timeline, begin) =
         received_later(options, &files, timeline, replayed)?.unwrap_or((timeline, begin));
-    let end = last_record_end(&files, timeline, begin)?;
-    Ok((timeline, end.unwrap_or(begin)))
+    let last = last_record(&files, timeline, begin)?;
+    let end = (timeline, last.map_or(begin, |it| it.end));
+    Ok(Tail { end, last })
 }
 
 /// The end of the WAL of a standby whose replayed position is unknown.
@@ -76,9 +83,13 @@ pub(crate) fn standby_wal_end_without_position(
     options: &PostgresOptions,
     control: &ControlData,
 ) -> Result<(Timeline, Lsn)> {
+    Ok(standby_tail(options, control)?.end)
+}
+
+fn standby_tail(options: &PostgresOptions, control: &ControlData) -> Result<Tail> {
     let begin = begin(options, control)?;
     let replayed = begin.max(control.min_recovery_lsn);
-    end_after(options, control.wal_timeline(), begin, replayed)
+    tail_after(options, control.wal_timeline(), begin, replayed)
 }
 
 /// The end of the WAL on the timeline of the control file, regardless of later ones.
@@ -93,8 +104,19 @@ pub(crate) fn own_timeline_end(
 
 /// The end of the WAL in a data directory whose server is stopped or in crash recovery.
 pub fn wal_end_on_disk(options: &PostgresOptions) -> Result<(Timeline, Lsn)> {
+    standby_wal_end_without_position(options, &control_data(options)?)
+}
+
+/// Whether the last record that a standby has received is a shutdown checkpoint. Unlike the control
+/// file, this depends neither on replay nor on a restartpoint.
+pub(crate) fn ends_with_shutdown(options: &PostgresOptions) -> Result<bool> {
+    let last = standby_tail(options, &control_data(options)?)?.last;
+    Ok(last.is_some_and(|it| it.is_shutdown_checkpoint))
+}
+
+fn control_data(options: &PostgresOptions) -> Result<ControlData> {
     match observe_data_directory(options) {
-        DataDirectory::Present(control) => standby_wal_end_without_position(options, &control),
+        DataDirectory::Present(control) => Ok(control),
         DataDirectory::Empty => bail!("the data directory is empty"),
         DataDirectory::Unusable(cause) => Err(cause),
     }
@@ -121,8 +143,12 @@ fn received_later(
     Ok(None)
 }
 
-/// The end of the last complete record of a timeline; `None` if none starts at `begin` or later.
 fn last_record_end(files: &WalFiles, timeline: Timeline, begin: Lsn) -> Result<Option<Lsn>> {
+    Ok(last_record(files, timeline, begin)?.map(|it| it.end))
+}
+
+/// The last complete record of a timeline; `None` if none starts at `begin` or later.
+fn last_record(files: &WalFiles, timeline: Timeline, begin: Lsn) -> Result<Option<Record>> {
     let first = files.number_at(begin);
     let Some(last) = files.last_written(timeline, first)? else {
         return Ok(None);
@@ -136,7 +162,7 @@ fn last_record_end(files: &WalFiles, timeline: Timeline, begin: Lsn) -> Result<O
     reader.seek_page(from);
     let record = reader.by_ref().last().filter(|it| it.start >= from);
     reader.finish().context("could not read pg_wal")?;
-    Ok(record.map(|it| it.end))
+    Ok(record)
 }
 
 /// The position at which reading begins: the last checkpoint, or the start of a newer timeline

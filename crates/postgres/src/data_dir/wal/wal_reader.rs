@@ -18,6 +18,7 @@ const PREVIOUS_AT: usize = 8;
 const INFO_AT: usize = 16;
 const RESOURCE_MANAGER_AT: usize = 17;
 const CHECKSUM_AT: usize = 20;
+const XLOG_CHECKPOINT_SHUTDOWN: u8 = 0x00;
 const XLOG_SWITCH: u8 = 0x40;
 const ALIGNMENT: u64 = 8;
 /// Enough for the time of a commit, the name of a restore point, and the location of a tablespace.
@@ -38,6 +39,7 @@ pub(crate) struct Record {
     /// The start of the preceding record.
     pub previous: Lsn,
     pub is_switch: bool,
+    pub is_shutdown_checkpoint: bool,
 }
 
 /// A last record that has a valid header, but is truncated or damaged.
@@ -271,13 +273,15 @@ impl<'a> WalReader<'a> {
         if checksum != u32::from_ne_bytes(field(&header, CHECKSUM_AT)) {
             return Err(incomplete(page));
         }
-        let is_switch = header[RESOURCE_MANAGER_AT] == 0 && header[INFO_AT] & 0xF0 == XLOG_SWITCH;
+        let is_xlog = |kind| header[RESOURCE_MANAGER_AT] == 0 && header[INFO_AT] & 0xF0 == kind;
+        let is_switch = is_xlog(XLOG_SWITCH);
         let alignment = if is_switch { self.segment } else { ALIGNMENT };
         Ok(Record {
             start: Lsn(start),
             end: Lsn(end.0.next_multiple_of(alignment)),
             previous: Lsn(u64::from_ne_bytes(field(&header, PREVIOUS_AT))),
             is_switch,
+            is_shutdown_checkpoint: is_xlog(XLOG_CHECKPOINT_SHUTDOWN),
         })
     }
 
