@@ -119,8 +119,7 @@ fn find(
         point: resolved.point.clone(),
         last_kept_at: resolved.last_kept_at,
         highest_timeline: contents.archive.highest_timeline,
-        warnings: contents
-            .warnings(&query.target, &resolved)
+        warnings: (resolved.damage().into_iter())
             .chain(losses(&server.options.data_dir))
             .chain(contents.repository.take_warnings())
             .collect(),

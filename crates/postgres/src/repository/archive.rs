@@ -234,25 +234,18 @@ impl Archive {
         ))
     }
 
-    /// Describes an earlier timeline, other than an ancestor, that was archived after this one. The
-    /// cluster may have continued there.
-    pub fn rival_of(&self, timeline: Timeline) -> Option<Error> {
-        let last_upload = |it: &ArchivedTimeline| {
-            let segments = it.segments.values().map(|it| it.archived_at);
-            segments.chain(it.created_at).max()
+    /// The earlier timelines that have WAL outside the history of `timeline`, if that was archived at
+    /// or after `since`. Each comes with the first such position. An ancestor is among them if its
+    /// primary kept running.
+    pub fn rivals_of(&self, timeline: Timeline, since: WallTime) -> Vec<(Timeline, Lsn)> {
+        let own = self.history(timeline);
+        let rival = |(other, found): (&Timeline, &ArchivedTimeline)| {
+            let fork = self.history(*other).shared_with(&own);
+            let mut segments = found.segments.range(self.files.number_at(fork)..);
+            let (number, _) = segments.find(|(_, it)| it.archived_at >= since)?;
+            Some((*other, fork.max(self.files.begin_of(*number))))
         };
-        let own = self.timelines.get(&timeline)?;
-        let (rival, at) = (self.timelines.range(..timeline))
-            .filter(|(other, _)| own.ancestors.iter().all(|(it, _)| it != *other))
-            .filter_map(|(other, it)| Some((other, last_upload(it)?)))
-            .max_by_key(|(_, at)| *at)?;
-        (Some(at) > last_upload(own)).then(|| {
-            err!(
-                "the recovery follows timeline {timeline}, but timeline {rival} has WAL that was archived later, at {}",
-                super::time_text(at),
-                hint = "if the cluster continued on timeline {rival}, select that timeline with --timeline"
-            )
-        })
+        self.timelines.range(..timeline).filter_map(rival).collect()
     }
 
     pub fn history(&self, timeline: Timeline) -> History<'_> {
@@ -451,19 +444,21 @@ mod tests {
     }
 
     #[test]
-    fn only_a_sibling_that_was_archived_later_is_a_rival() {
+    fn a_sibling_or_an_ancestor_with_later_uploads_is_a_rival() {
         let mut archive = archive();
         archive.add_history(
             "00000005.history",
             "1\t0/5000100\tpromotion\n",
             WallTime(10),
         );
+        assert_eq!(archive.rivals_of(Timeline(5), WallTime(10)), []);
         archive.add_segment("000000010000000000000006-c0ffee.zst", WallTime(20));
-        assert_eq!(archive.rival_of(Timeline(5)), None);
         archive.add_segment("000000020000000000000008-c0ffee.zst", WallTime(20));
-        let rival = archive.rival_of(Timeline(5)).unwrap().to_string();
-        assert!(rival.contains("timeline 2 has WAL"), "{rival}");
-        assert_eq!(archive.rival_of(Timeline(4)), None);
+        assert_eq!(
+            archive.rivals_of(Timeline(5), WallTime(10)),
+            [(1, 6), (2, 8)].map(|(id, number)| (Timeline(id), Lsn(number * SEGMENT)))
+        );
+        assert_eq!(archive.rivals_of(Timeline(1), WallTime(10)), []);
     }
 
     #[test]

@@ -26,7 +26,7 @@ impl<'a> CopyPlan<'a> {
         let mut contents = Contents::read(repository, data_dir)?;
         let omitted = contents.archive.omit_premature(&contents.catalog);
         let resolved = contents.resolve(target, complete_until)?;
-        let own = contents.warnings(target, &resolved).chain(omitted);
+        let own = resolved.damage().into_iter().chain(omitted);
         let warnings = own.chain(repository.take_warnings()).collect();
         Ok(Self {
             contents,

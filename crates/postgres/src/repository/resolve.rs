@@ -50,6 +50,18 @@ pub struct Resolved {
     pub last_kept_at: Option<WallTime>,
 }
 
+impl Resolved {
+    /// The warning about a backup with damaged pages.
+    pub fn damage(&self) -> Option<Error> {
+        self.backup.is_damaged.then(|| {
+            err!(
+                "the backup {} has damaged pages, and no clean one reaches the target",
+                self.backup.label
+            )
+        })
+    }
+}
+
 /// Where the recovery ends.
 impl std::fmt::Display for Resolved {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -184,42 +196,70 @@ impl<'a> Contents<'a> {
         {
             return Err(refused(err!("the archive has no timeline {timeline}")));
         }
-        let latest = target.timeline.unwrap_or(self.archive.latest_timeline());
-        match &target.end {
-            RecoveryEnd::Latest => self.at_time(
-                &self.archive.recorded_history(latest),
-                i64::MAX,
-                Some(WallTime(i64::MAX)),
-            ),
-            RecoveryEnd::Time(time) => {
-                let timeline = target
-                    .timeline
-                    .map_or_else(|| self.timeline_at(*time), Ok)?;
-                self.at_time(
-                    &self.archive.recorded_history(timeline),
-                    *time,
-                    complete_until,
-                )
-            }
-            RecoveryEnd::Name(name) => self.at_name(name, target.timeline),
-            RecoveryEnd::Lsn(lsn) => self.at_lsn(&self.archive.recorded_history(latest), *lsn),
+        let (timeline, time) = match (&target.end, target.timeline) {
+            (RecoveryEnd::Time(time), Some(named)) => (named, *time),
+            (RecoveryEnd::Time(time), None) => (self.timeline_at(*time)?, *time),
+            (_, named) => (named.unwrap_or(self.archive.latest_timeline()), i64::MAX),
+        };
+        let history = self.archive.recorded_history(timeline);
+        let resolved = match &target.end {
+            RecoveryEnd::Name(name) => return self.at_name(name, target.timeline),
+            RecoveryEnd::Latest => self.at_time(&history, time, Some(WallTime(i64::MAX))),
+            RecoveryEnd::Time(_) => self.at_time(&history, time, complete_until),
+            RecoveryEnd::Lsn(lsn) => self.at_lsn(&history, *lsn),
+        };
+        if target.timeline.is_none() {
+            let kept_at = resolved.as_ref().ok().and_then(|it| it.last_kept_at);
+            self.require_no_rival(timeline, kept_at, time)?;
         }
+        resolved
     }
 
-    /// The doubts about the result of [`Self::resolve`].
-    pub fn warnings(
+    /// The highest timeline may be that of a member which was promoted outside pgherd. The cluster has
+    /// then continued on an earlier one, which has a commit after both the promotion and `kept_at`.
+    /// After a failover or a restore, the abandoned commits precede the new timeline.
+    fn require_no_rival(
         &self,
-        target: &RestoreTarget,
-        resolved: &Resolved,
-    ) -> impl Iterator<Item = Error> + use<> {
-        let damage = resolved.backup.is_damaged.then(|| {
-            err!(
-                "the backup {} has damaged pages, and no clean one reaches the target",
-                resolved.backup.label
-            )
-        });
-        let rival = self.archive.rival_of(resolved.point.timeline);
-        (damage.into_iter()).chain(rival.filter(|_| target.timeline.is_none()))
+        timeline: Timeline,
+        kept_at: Option<WallTime>,
+        target: i64,
+    ) -> Outcome<()> {
+        let found = self.archive.timelines.get(&timeline);
+        let Some(created_at) = found.and_then(|it| it.created_at) else {
+            return Ok(());
+        };
+        let since = kept_at.map_or(created_at, |it| it.max(created_at));
+        let uploaded_since = WallTime(since.0 - CLOCK_ALLOWANCE_MS);
+        for (rival, from) in self.archive.rivals_of(timeline, uploaded_since) {
+            let history = self.archive.history(rival);
+            let commit = self.first_commit(&history, from, |at| at / 1000 > since.0)?;
+            if let Some(at) = commit.filter(|at| *at <= target) {
+                return Err(refused(err!(
+                    "the archive has two branches: timeline {timeline} is the later one, but timeline {rival} continued after it, with a commit at {}",
+                    time_text(WallTime(at / 1000)),
+                    hint = "add --timeline {rival} if the cluster continued there, or else --timeline {timeline}; a switchover of the running cluster ends this ambiguity"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// The time of the first commit from this position on whose time is wanted.
+    fn first_commit(
+        &self,
+        history: &History<'_>,
+        from: Lsn,
+        is_wanted: impl Fn(i64) -> bool,
+    ) -> Outcome<Option<i64>> {
+        let mut found = None;
+        self.scan(history, from, |record| match record.kind {
+            Kind::Commit(at) if is_wanted(at) => {
+                found = Some(at);
+                Break(())
+            }
+            _ => Continue(()),
+        })?;
+        Ok(found)
     }
 
     /// The timeline that the cluster was writing at this time. A history file may be archived late,
@@ -233,14 +273,8 @@ impl<'a> Contents<'a> {
             if has_existed || timelines.peek().is_none() {
                 return Ok(*timeline);
             }
-            let (history, mut first_commit) = (self.archive.history(*timeline), None);
-            self.scan(&history, history.tip().from, |record| match record.kind {
-                Kind::Commit(at) => {
-                    first_commit = Some(at);
-                    Break(())
-                }
-                _ => Continue(()),
-            })?;
+            let history = self.archive.history(*timeline);
+            let first_commit = self.first_commit(&history, history.tip().from, |_| true)?;
             if first_commit.is_some_and(|at| at <= time) {
                 return Ok(*timeline);
             }
