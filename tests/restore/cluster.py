@@ -20,7 +20,8 @@ FINISH = ("restore", "--finish", "--force")
 REVERT = ("restore", "--revert", "--force")
 
 # Hangs for as long as the file `hold-COMMAND` or `hold-all` exists. With `hold-listed`, a listing of the WAL hangs when it is complete.
-_WRAPPER = """#!/bin/sh
+# pgBackRest starts its workers under its own name, so `hold-backup:local` stops a backup after it has listed the files.
+_WRAPPER = """#!/bin/bash
 hold() {{
     [ -e "{home}/hold-$1" ] || return 0
     : >"{home}/held-$1"
@@ -28,7 +29,7 @@ hold() {{
 }}
 for word in "$@" all; do hold "$word"; done
 case " $* " in *" --recurse archive/"*) "{program}" "$@" && hold listed; exit ;; esac
-exec "{program}" "$@"
+exec -a "$0" "{program}" "$@"
 """
 
 
@@ -133,6 +134,17 @@ class BackupCluster(UpgradeCluster):
         query = "SELECT relname FROM pg_stat_user_tables WHERE relname NOT IN ('ledger', 'accounts', 'cache') ORDER BY 1"
         for node in self.nodes:
             assert [name for (name,) in node.query(query)] == sorted(expected), node
+
+
+def back_up_damaged_page(cluster: BackupCluster) -> str:
+    primary = cluster.leader()
+    file = primary.scalar("SELECT pg_relation_filepath('accounts')")
+    primary.query("ALTER TABLE accounts SET (autovacuum_enabled = off); CHECKPOINT")
+    with (primary.data_dir / file).open("r+b") as table:
+        table.seek(16000)
+        table.write(b"damage")
+    assert "invalid page checksum" in cluster.run("backup", "--full", exit_code=1)
+    return file
 
 
 class Accident:

@@ -16,20 +16,9 @@ from harness.wait import wait_until
 from upgrade.binaries import OLD
 from upgrade.cluster import ASYNCHRONOUS, CHECK, make_directory
 
-from .cluster import FINISH, BackupCluster
+from .cluster import FINISH, BackupCluster, back_up_damaged_page
 
 LOW_PRIORITY = 15
-
-
-def back_up_damaged_page(cluster: BackupCluster) -> str:
-    primary = cluster.leader()
-    file = primary.scalar("SELECT pg_relation_filepath('accounts')")
-    primary.query("ALTER TABLE accounts SET (autovacuum_enabled = off); CHECKPOINT")
-    with (primary.data_dir / file).open("r+b") as table:
-        table.seek(16000)
-        table.write(b"damage")
-    assert "invalid page checksum" in cluster.run("backup", "--full", exit_code=1)
-    return file
 
 
 def test_a_damaged_member_is_reported_until_it_is_reinitialized(cluster: BackupCluster) -> None:

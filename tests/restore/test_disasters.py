@@ -207,6 +207,44 @@ def test_a_copy_spares_the_tablespaces_of_a_source_on_the_same_machine(single: B
         wait_until("the bootstrap is refused", lambda: f"would overwrite the tablespace {location}" in node.log())
 
 
+def test_a_restore_does_not_follow_a_standby_that_was_promoted_outside_pgherd(scratch_dir: Path, pgherd: Product) -> None:
+    with BackupCluster(scratch_dir, pgherd, merged(ASYNCHRONOUS, {"postgresql": {"use_pg_rewind": True}}), 2) as cluster:
+        primary = cluster.bootstrap()
+        (standby,) = cluster.others(primary)
+        cluster.mark("a")
+        cluster.wait_for_replay()
+        cluster.run("pause", "--wait")
+        standby.query("SELECT pg_promote()")
+        wait_until("its history file is archived", lambda: any(cluster.repository.glob("archive/test/*/00000002.history")))
+        cluster.run("resume", "--wait")
+        after_b = cluster.mark("b")[:3]
+        cluster.mark("c")
+        primary.rest.request("POST", "/backup", {"kind": "wal"}).expect(200)
+
+        into = make_directory(scratch_dir / "copies") / "copy"
+        for target in (LATEST[:2], after_b):
+            refusal = cluster.run(*target, "--into", str(into), "--port", str(free_port()), exit_code=1)
+            assert "--timeline 1" in refusal and "--timeline 2" in refusal, refusal
+        assert "on timeline 1" in cluster.run(*LATEST, "--check", "--keep", "none", "--timeline", "1")
+
+
+def test_a_copy_does_not_run_the_jobs_of_its_source(scratch_dir: Path, pgherd: Product) -> None:
+    with BackupCluster(make_directory(scratch_dir / "source"), pgherd, ASYNCHRONOUS, 1) as source:
+        primary = source.bootstrap()
+        primary.query("ALTER SYSTEM SET shared_preload_libraries = pg_cron, pg_stat_statements")
+        source.run("backup")
+        primary.kill()
+    shutil.rmtree(primary.tablespace)
+
+    copy = BackupCluster(make_directory(scratch_dir / "copy"), pgherd, ASYNCHRONOUS, 1)
+    copy.nodes[0].overrides = {"bootstrap": {"from_backup": source.backup}}
+    with copy:
+        copy.start()
+        node = copy.wait_settled(OLD)
+        assert node.scalar("SHOW shared_preload_libraries") == "pg_stat_statements"
+        assert "pg_cron" in node.log()
+
+
 def init(home: Path, pgherd: Product, *options: object, **variables: str) -> tuple[str, Config]:
     """Returns the messages of `pgherd init`, and the file if it has written one."""
     file = home / "generated.yml"

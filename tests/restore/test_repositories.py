@@ -3,6 +3,7 @@
 import os
 import re
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from harness.products import Product
@@ -10,7 +11,7 @@ from harness.wait import wait_until
 from upgrade.binaries import NEW, OLD, installed
 from upgrade.cluster import ASYNCHRONOUS, REVERT, UPGRADE, make_directory, merged, write_file
 
-from .cluster import FINISH, Accident, BackupCluster
+from .cluster import FINISH, Accident, BackupCluster, back_up_damaged_page
 from .s3 import SECRET, s3_repository
 
 
@@ -87,6 +88,57 @@ def test_with_block_incremental_backups_a_reinitialization_writes_only_the_chang
         cluster.wait_for_replay()
         assert standby.is_from_repository() and standby.scalar("SELECT count(*) FROM orders") == 199_999
         assert 0 < written_bytes() - before < primary.scalar("SELECT pg_relation_size('orders')") / 4
+
+
+class Debian13Cluster(BackupCluster):
+    pgbackrest = os.environ.get("PGHERD_TEST_PGBACKREST_2_55")
+
+
+def test_backups_continue_after_a_table_was_truncated_during_a_block_incremental_one(scratch_dir: Path, pgherd: Product) -> None:
+    cluster = Debian13Cluster(scratch_dir, pgherd, ASYNCHRONOUS, 1)
+    cluster.backup["options"] = {"repo1-block": "y", "job-retry": 0}
+    fill = "INSERT INTO queue SELECT repeat('x', 1000) FROM generate_series(1, 8000)"
+    with cluster, ThreadPoolExecutor() as pool:
+        primary = cluster.bootstrap()
+        primary.query(f"CREATE TABLE queue (job text) WITH (autovacuum_enabled = off); {fill}")
+        cluster.run("backup", "--full")
+        full_backups = primary.full_backups()
+        primary.query(fill)
+        primary.binaries.hold("backup:local")
+        backup = pool.submit(cluster.run, "backup")
+        primary.binaries.wait_until_held("backup:local")
+        primary.query("DELETE FROM queue")
+        primary.query("VACUUM queue")
+        assert primary.scalar("SELECT pg_relation_size('queue')") == 0
+        primary.binaries.release("backup:local")
+        backup.result()
+
+        for _ in range(2):
+            primary.query(fill)
+            cluster.run("backup")
+        assert primary.full_backups() == full_backups and not primary.problems()
+        cluster.run("restore", "--to-latest", "--force", "--keep", "none")
+        assert cluster.wait_settled(OLD).scalar("SELECT count(*) FROM queue") == 16000
+
+
+def test_a_cluster_is_created_from_a_backup_with_a_damaged_page(scratch_dir: Path, pgherd: Product) -> None:
+    with UpgradableCluster(make_directory(scratch_dir / "source"), pgherd, ASYNCHRONOUS | {"backup": {"retention": 1}}, 1) as source:
+        primary = source.bootstrap()
+        source.mark("a")
+        back_up_damaged_page(source)
+        (clean, _) = primary.full_backups()
+        primary.kill()
+    shutil.rmtree(source.repository / "backup/test" / clean)
+    for dependent in source.repository.glob(f"backup/test/{clean}_*"):
+        shutil.rmtree(dependent)
+    shutil.rmtree(primary.tablespace)
+
+    copy = UpgradableCluster(make_directory(scratch_dir / "copy"), pgherd, ASYNCHRONOUS, 1)
+    copy.nodes[0].overrides = {"bootstrap": {"from_backup": source.backup}}
+    with copy:
+        copy.start()
+        node = copy.wait_settled(OLD)
+        assert node.has_table("a") and "has damaged pages" in node.log()
 
 
 def test_a_major_upgrade_and_its_revert_each_take_a_backup(scratch_dir: Path, pgherd: Product) -> None:

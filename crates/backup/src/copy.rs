@@ -133,7 +133,7 @@ impl<'a> RecoveredCopy<'a> {
         ));
         let mut command = repository.command("restore");
         command
-            .args(repository.restore_arguments(&point.backup, &copy.data_dir(), &[]))
+            .args(repository.restore_arguments(&point.backup, &copy.data_dir(), &[])?)
             .arg("--no-delta");
         command.arg(format!(
             "--tablespace-map-all={}",

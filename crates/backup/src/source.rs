@@ -3,6 +3,7 @@
 
 use pgherd_dynamic_config::{DynamicConfig, Parameters};
 use pgherd_postgres::config_files::cache_file::cached_dynamic;
+use pgherd_postgres::config_files::preloaded;
 use pgherd_postgres::config_files::recovery_target::setting;
 use pgherd_postgres::operations::from_repository::require_unused_repository;
 use pgherd_postgres::process::control::OperationControl;
@@ -40,8 +41,6 @@ const GENERATED: [&str; 19] = [
     "synchronous_standby_names",
     pgherd_postgres::config_files::first_commits::PARAMETER,
 ];
-/// The background workers of these libraries would act on other systems as the source does.
-const OUTWARD_LIBRARIES: [&str; 4] = ["pg_cron", "pg_net", "pglogical", "spock"];
 
 #[derive(Default)]
 pub struct SourceReport {
@@ -109,7 +108,7 @@ impl SourceReport {
         );
         all.retain(|name, _| !GENERATED.contains(&name.as_str()) && !is_recovery_parameter(name));
         for (name, mut value) in all {
-            if name.ends_with("_preload_libraries") {
+            if preloaded::is_list(&name) {
                 value = self.usable_libraries(options, &value);
             }
             match obstacle(&name, &value) {
@@ -137,12 +136,8 @@ impl SourceReport {
         let places = ["lib", "lib/postgresql", "lib64/pgsql"].map(|it| root.join(it));
         let installed = places.iter().find(|it| it.join("plpgsql.so").exists());
         let mut usable = Vec::new();
-        for entry in list.split(',').map(str::trim).filter(|it| !it.is_empty()) {
-            let name = entry
-                .trim_matches('"')
-                .trim_start_matches("$libdir/")
-                .trim_end_matches(".so");
-            if OUTWARD_LIBRARIES.contains(&name) {
+        for (entry, name) in preloaded::libraries(list) {
+            if preloaded::acts_on_other_systems(name) {
                 self.omitted.push(format!(
                     "the library {name} (it would act on behalf of the source)"
                 ));

@@ -15,6 +15,7 @@ use std::path::PathBuf;
 
 /// The last lines of the log have the progress.
 const LOG_TAIL_BYTES: u64 = 4096;
+const FILE_READ_ERROR: &str = "ERROR: [042]";
 
 fn log_path(server: &Postgres) -> PathBuf {
     server.options.backup_dir().join("backup.log")
@@ -28,16 +29,7 @@ pub fn take(
     control: &OperationControl,
 ) -> Outcome<Vec<Error>> {
     let repository = Repository::of(server, control)?.in_background();
-    let mut command = repository.verbose_command("backup", "detail");
-    repository.connect(&mut command, server)?;
-    command.arg("--repo=1").arg(match kind {
-        BackupKind::Full => "--type=full",
-        BackupKind::Differential => "--type=diff",
-        BackupKind::Incremental => "--type=incr",
-    });
-    command.arg("--no-expire-auto");
-    command.arg(format!("--annotation={MEMBER}={}", server.options.name));
-    match repository.run_logged(command, "take the backup", &log_path(server), LONG_LIMIT) {
+    match copy_files(server, &repository, kind) {
         Err(OperationError::Failed(cause)) if repository.is_full() => {
             expire::remove_unfinished(&repository)?;
             return Err(Error::join(&[repository_full(), cause]).into());
@@ -54,6 +46,36 @@ pub fn take(
             "the expiry of old backups was interrupted; the next backup repeats it"
         )]),
         Err(cause) => Err(cause),
+    }
+}
+
+/// Before 2.59.2, pgBackRest stores an unreadable block map for a table that is truncated during a
+/// block incremental backup, and every dependent backup fails. One that copies whole files reads no
+/// map, and repairs the chain.
+fn copy_files(server: &Postgres, repository: &Repository<'_>, kind: BackupKind) -> Outcome<()> {
+    let run = |option: Option<&str>| {
+        let mut command = repository.verbose_command("backup", "detail");
+        repository.connect(&mut command, server)?;
+        command.arg("--repo=1").arg(match kind {
+            BackupKind::Full => "--type=full",
+            BackupKind::Differential => "--type=diff",
+            BackupKind::Incremental => "--type=incr",
+        });
+        command.arg("--no-expire-auto").args(option);
+        command.arg(format!("--annotation={MEMBER}={}", server.options.name));
+        let log = log_path(server);
+        (repository.run_logged(command, "take the backup", &log, LONG_LIMIT)).map(drop)
+    };
+    let reads_maps = kind != BackupKind::Full
+        && repository.options.value("backup", "repo1-block").as_deref() == Some("y");
+    match run(None) {
+        Err(OperationError::Failed(cause))
+            if reads_maps && cause.to_string().contains(FILE_READ_ERROR) =>
+        {
+            log::warn!("{cause}; repeating the backup without repo1-block");
+            run(Some("--no-repo1-block"))
+        }
+        result => result,
     }
 }
 

@@ -15,6 +15,7 @@
 //! - Synchronous replication: `sync_names`, `sync_flag`, `first_commits`, `commit_release`,
 //!   `waited_slots`.
 //! - Authentication and TLS: `access_files`, `hosts_file`, `certificate`, `passfile`, `tool_login`.
+//! - A cluster from a backup: `preloaded`.
 //! - Copies to fall back on: `cache_file`, `config_backup`, `settings_that_worked`.
 
 pub(crate) mod access_files;
@@ -36,6 +37,7 @@ pub(crate) mod overrides;
 pub mod parameter_check;
 pub(crate) mod parameter_validation;
 pub(crate) mod passfile;
+pub mod preloaded;
 pub(crate) mod recovery_drift;
 pub(crate) mod recovery_section;
 pub mod recovery_target;

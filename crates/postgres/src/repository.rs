@@ -302,13 +302,14 @@ impl<'a> Repository<'a> {
     }
 
     /// The arguments that restore a backup without any recovery settings. They neutralize the
-    /// options of a user's file that would lead to other directories.
+    /// options of a user's file that would lead to other directories. A backup with damaged pages is
+    /// selected only as the last resort, so they must not fail its restore.
     pub fn restore_arguments(
         &self,
         label: &str,
         data_dir: &Path,
         tablespaces: &[(u32, PathBuf)],
-    ) -> Vec<String> {
+    ) -> Outcome<Vec<String>> {
         let own = [format!("--set={label}"), path_argument(data_dir)];
         let fixed = [
             "--repo=1",
@@ -323,11 +324,10 @@ impl<'a> Repository<'a> {
         let mapping =
             |(oid, path): &(u32, PathBuf)| format!("--tablespace-map={oid}={}", path.display());
         let reset = tablespaces.is_empty().then_some("--reset-tablespace-map");
-        let fixed = fixed.into_iter().chain(reset).map(str::to_owned);
-        own.into_iter()
-            .chain(fixed)
-            .chain(tablespaces.iter().map(mapping))
-            .collect()
+        let damage = version::rejects_damaged_pages()?.then_some("--no-checksum-page-error");
+        let fixed = fixed.into_iter().chain(reset).chain(damage);
+        let arguments = own.into_iter().chain(fixed.map(str::to_owned));
+        Ok(arguments.chain(tablespaces.iter().map(mapping)).collect())
     }
 }
 

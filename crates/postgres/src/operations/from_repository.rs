@@ -3,6 +3,7 @@
 
 use crate::config_files::ARCHIVE_LIBRARY_SINCE;
 use crate::config_files::config_paths::is_generated;
+use crate::config_files::preloaded;
 use crate::config_files::recovery_target::setting;
 use crate::data_dir::outside::{External, known_externals};
 use crate::data_dir::replaced_data::clear;
@@ -68,7 +69,7 @@ pub(crate) fn overwrite(
     let logging = ["--log-level-console=warn", "--no-log-timestamp"];
     arguments.extend(logging.map(str::to_owned));
     arguments.extend(["restore", "--delta", "--reset-tablespace-map-all"].map(str::to_owned));
-    arguments.extend(repository.restore_arguments(label, dir, &tablespaces));
+    arguments.extend(repository.restore_arguments(label, dir, &tablespaces)?);
     let tool = Tool {
         what: format!("the restore of the backup {label}"),
         command: PROGRAM,
@@ -302,14 +303,15 @@ pub(crate) fn stanza_conflict(
 }
 
 /// Removes everything with which the restored configuration refers to the archive or to the
-/// machine of its source.
+/// machine of its source, or would act on its behalf.
 fn detach(server: &Postgres, dir: &Path) -> Outcome<()> {
     let cache = dir.join("patroni.dynamic.json");
     files::remove(&cache)?;
     let tree = Tree::read(dir, |it| Entry::of(it.as_os_str()) != Entry::Data)?;
     for (path, kind) in tree.files {
         if kind.is_file() && path.to_string_lossy().contains(".conf") {
-            let missing = with_missing_paths(&dir.join(&path))?;
+            let file = dir.join(path);
+            let missing = with_missing_paths(&file)?;
             let is_unwanted = |name: &str| {
                 missing
                     .iter()
@@ -317,7 +319,8 @@ fn detach(server: &Postgres, dir: &Path) -> Outcome<()> {
                     || ARCHIVE_PARAMETERS
                         .contains(&name.strip_prefix("pgherd.suspended_").unwrap_or(name))
             };
-            crate::config_files::auto_conf::remove_from(server, dir, &dir.join(path), is_unwanted)?;
+            crate::config_files::auto_conf::remove_from(server, dir, &file, is_unwanted)?;
+            preloaded::remove_outward(server, dir, &file)?;
         }
     }
     Ok(())

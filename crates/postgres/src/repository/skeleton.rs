@@ -22,7 +22,7 @@ impl Skeleton {
             Self(repository.temporary()?),
             repository.details(label)?.databases,
         );
-        let mut arguments = repository.restore_arguments(label, &skeleton.data_dir(), &[]);
+        let mut arguments = repository.restore_arguments(label, &skeleton.data_dir(), &[])?;
         arguments.retain(|it| it != "--reset-db-exclude");
         let mut command = repository.command("restore");
         command.args(arguments).arg("--no-delta");

@@ -14,20 +14,16 @@ const SUPPORTED_SINCE: [(u32, &str); 5] = [
     (16, "2.46"),
     (17, "2.53.1"),
     (18, "2.55"),
-    (19, "2.59"),
+    (19, "2.59.2"),
 ];
 /// Earlier versions take a backup only on the repository host.
 const REMOTE_BACKUP_SINCE: &str = "2.55";
+/// Earlier versions restore a damaged page without an error, and lack the option for that.
+const PAGE_ERROR_SINCE: &str = "2.60";
 
 /// Fails if pgBackRest is missing, or too old for this repository and major version.
 pub fn require_support(repository: &RepositoryOptions, major: u32) -> Outcome<()> {
-    super::require_pgbackrest()?;
-    let output = run_piped(
-        PROGRAM,
-        Command::new(PROGRAM).arg("version"),
-        TIMEOUT.into(),
-    )?;
-    let installed = output.stdout.split_whitespace().last().unwrap_or_default();
+    let installed = &installed()?;
     let of_server = SUPPORTED_SINCE.iter().rfind(|(since, _)| *since <= major);
     let of_server = of_server.map(|(_, needed)| (format!("PostgreSQL {major}"), *needed));
     let of_host = repository
@@ -41,6 +37,22 @@ pub fn require_support(repository: &RepositoryOptions, major: u32) -> Outcome<()
         ),
         None => Ok(()),
     }
+}
+
+/// Whether `restore` fails on a damaged page by default.
+pub(super) fn rejects_damaged_pages() -> Outcome<bool> {
+    Ok(numbers(&installed()?) >= numbers(PAGE_ERROR_SINCE))
+}
+
+fn installed() -> Outcome<String> {
+    super::require_pgbackrest()?;
+    let output = run_piped(
+        PROGRAM,
+        Command::new(PROGRAM).arg("version"),
+        TIMEOUT.into(),
+    )?;
+    let version = output.stdout.split_whitespace().last();
+    Ok(version.unwrap_or_default().to_owned())
 }
 
 fn numbers(version: &str) -> Vec<u32> {
