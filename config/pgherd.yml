@@ -85,6 +85,7 @@ bootstrap:
     # max_timelines_history: 0   # timeline history entries to keep; 0: all
     # synchronous_mode: off      # on: commits wait for specific standbys; quorum: for any N
     # synchronous_mode_strict: false       # true: block commits without a synchronous standby
+    # synchronous_subscriptions: true      # false: leave synchronous_commit of subscriptions unchanged
     # synchronous_node_count: 1  # number of standbys that must confirm a commit
     # synchronous_spare_count: -1  # further standbys in the quorum; -1: all
     # early_failover: true       # in synchronous modes, fail over before the lease expires

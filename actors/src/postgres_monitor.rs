@@ -10,8 +10,8 @@ use pgherd_clock::{Cadence, boottime, sleep_until};
 use pgherd_messages::coordinator::{HostChecked, PostgresObserved};
 use pgherd_messages::postgres_monitor::MonitorCommand;
 use pgherd_postgres::{
-    ConsumerCheck, GapArchiver, Observation, Observer, ServerCheck, WAL_SEARCH_TIMEOUT,
-    find_wal_end, needs_wal_end,
+    ConsumerCheck, GapArchiver, Observation, Observer, ServerCheck, SubscriptionGuard,
+    WAL_SEARCH_TIMEOUT, find_wal_end, needs_wal_end,
 };
 use pgherd_postmaster::Postmaster;
 use pgherd_process::PidFd;
@@ -41,6 +41,7 @@ pub struct PostgresMonitor {
     watched: Option<Watched>,
     walsenders: WalsenderWatch,
     gap_archiver: GapArchiver,
+    subscriptions: SubscriptionGuard,
     server_check: ServerCheck,
     consumer_check: ConsumerCheck,
     host_trigger: watch::Sender<Trigger>,
@@ -75,6 +76,7 @@ impl PostgresMonitor {
             watched: None,
             walsenders: WalsenderWatch::default(),
             gap_archiver: GapArchiver::default(),
+            subscriptions: SubscriptionGuard::default(),
             server_check: ServerCheck::default(),
             consumer_check: ConsumerCheck::default(),
             host_trigger: watch::Sender::default(),
@@ -159,6 +161,7 @@ impl PostgresMonitor {
         self.find_wal_end(&state, ctx);
         if let Server::Running(running) = &state.server {
             self.gap_archiver.observed(self.observer.server(), running);
+            self.subscriptions.observed(self.observer.server(), running);
         }
         self.server_check.observed(self.observer.server(), &state);
         self.consumer_check.observed(self.observer.server(), &state);

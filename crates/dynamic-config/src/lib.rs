@@ -59,6 +59,7 @@ pub struct DynamicConfig {
     pub growth: growth::Growth,
     pub analyze_after_promotion: bool,
     pub prewarm_standbys: bool,
+    pub synchronous_subscriptions: bool,
 }
 
 impl Default for DynamicConfig {
@@ -73,6 +74,7 @@ impl Default for DynamicConfig {
             growth: growth::Growth::default(),
             analyze_after_promotion: false,
             prewarm_standbys: false,
+            synchronous_subscriptions: true,
         }
     }
 }
@@ -145,6 +147,11 @@ pub fn read(text: &str, before: &DynamicConfig, all_pgherd: bool) -> Result<Chec
             before.analyze_after_promotion,
         ),
         prewarm_standbys: document.flag("prewarm_standbys", false, before.prewarm_standbys),
+        synchronous_subscriptions: document.flag(
+            "synchronous_subscriptions",
+            true,
+            before.synchronous_subscriptions,
+        ),
     };
     if let Some(section) = &section {
         section.report_unknown_except_methods(&config.postgresql.replica_methods);

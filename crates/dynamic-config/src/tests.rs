@@ -161,6 +161,7 @@ fn rows() -> Vec<Row> {
             "failover_consumer_slots",
             "analyze_after_promotion",
             "prewarm_standbys",
+            "synchronous_subscriptions",
         ]
         .map(switch),
     );

@@ -71,6 +71,7 @@ pub use operations::roles::{change_passwords, complete as complete_roles};
 pub use operations::shutdown_preparation::prepare_shutdown;
 pub use operations::start::{start_primary, start_replica};
 pub use operations::stop::{stop_fast, stop_immediately};
+pub use operations::subscriptions::SubscriptionGuard;
 pub use operations::timeline_gaps::GapArchiver;
 pub use operations::unblock_replay::prioritize_replay;
 pub use prewarm::Prewarmer;

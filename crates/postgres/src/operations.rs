@@ -11,7 +11,7 @@
 //!   what delays it: `wal_receivers`, `waiting_workers`.
 //! - Rewind: `rewind`, `pg_rewind`, `single_user`, `source_files`, `rewind_check`, `compare_wal`.
 //! - WAL archive: `unarchived_wal`, `ready_wal`, `timeline_gaps`, `upgrade_marker`, `shell`.
-//! - Replication slots: `copy_slots`, `invalidate_slots`.
+//! - Replication slots and logical replication: `copy_slots`, `invalidate_slots`, `subscriptions`.
 
 pub(crate) mod adopt;
 pub(crate) mod analyze;
@@ -52,6 +52,7 @@ pub mod start;
 mod start_failure;
 pub(crate) mod stop;
 pub(crate) mod stop_receiving;
+pub(crate) mod subscriptions;
 pub(crate) mod timeline_gaps;
 pub mod unarchived_wal;
 pub(crate) mod unblock_replay;

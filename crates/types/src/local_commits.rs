@@ -36,17 +36,22 @@ impl LocalCommits {
         local.iter().any(|it| it.eq_ignore_ascii_case(level))
     }
 
-    /// The correction of a subscription, whose level is `off` unless it was chosen explicitly. Any
-    /// other setting is deliberate.
-    pub fn remedy(&self) -> Option<String> {
+    /// The database and the statement that correct a subscription, whose level is `off` unless it
+    /// was chosen explicitly. Any other setting is deliberate.
+    pub fn correction(&self) -> Option<(&str, String)> {
         let Self::Subscription { name, database, .. } = self else {
             return None;
         };
-        Some(format!(
-            "in database {}, run ALTER SUBSCRIPTION {} SET (synchronous_commit = on)",
-            identifier(database),
-            identifier(name)
-        ))
+        let name = identifier(name);
+        let statement = format!("ALTER SUBSCRIPTION {name} SET (synchronous_commit = on)");
+        Some((database, statement))
+    }
+
+    /// [`Self::correction`] as a hint.
+    pub fn remedy(&self) -> Option<String> {
+        let (database, statement) = self.correction()?;
+        let database = identifier(database);
+        Some(format!("in database {database}, run {statement}"))
     }
 }
 

@@ -225,9 +225,8 @@ fn a_stalled_standby_during_a_dcs_outage_terminates_no_session() {
     });
 }
 
-/// An apply worker that keeps running would confirm rows to its publisher that no successor has.
-#[test]
-fn the_subscription_of_an_isolated_primary_moves_to_its_successor() {
+/// A cluster whose first node is the primary, and a server to which it subscribes with the defaults.
+fn subscribed_cluster() -> (Cluster, Node) {
     let mut cluster = Cluster::prepare(4, long_lease());
     // The fourth node is a cluster of its own.
     let mut publisher = cluster.nodes.pop().unwrap();
@@ -251,7 +250,33 @@ fn the_subscription_of_an_isolated_primary_moves_to_its_successor() {
         publisher.pg_port,
     ));
     await_query(&publisher, "SELECT active FROM pg_replication_slots");
+    (cluster, publisher)
+}
 
+#[test]
+fn a_subscription_confirms_only_the_rows_that_a_standby_has() {
+    let (mut cluster, publisher) = subscribed_cluster();
+    configure(&cluster, json!({"synchronous_mode_strict": true}));
+    let old = &cluster.nodes[0];
+    old.await_log(0, r#"ran ALTER SUBSCRIPTION "orders""#);
+
+    old.pg_link.cut();
+    insert_rows(&publisher, 101..=200);
+    await_query(
+        old,
+        "SELECT true FROM pg_stat_activity \
+         WHERE wait_event = 'SyncRep' AND backend_type LIKE 'logical replication%'",
+    );
+    cluster.nodes[0].kill_node();
+    let new = &cluster.nodes[cluster.await_primary()];
+    await_query(new, "SELECT count(*) = 200 FROM ledger");
+}
+
+/// An apply worker that keeps running would confirm rows to its publisher that no successor has.
+#[test]
+fn the_subscription_of_an_isolated_primary_moves_to_its_successor() {
+    let (cluster, publisher) = subscribed_cluster();
+    let old = &cluster.nodes[0];
     old.isolate();
     let new = eventually(PATIENCE, "a standby is promoted", || {
         cluster.nodes[1..].iter().find(|node| is_writable(node))

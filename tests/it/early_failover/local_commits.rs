@@ -57,6 +57,7 @@ fn every_setting_that_bypasses_the_standbys_is_reported() {
     let reports = |text: &str| await_status(&cluster, standby, (1, "WARNING"), text);
     is_safe();
 
+    configure(&cluster, json!({"synchronous_subscriptions": false}));
     // The apply worker finds no publisher, which does not matter here.
     node.sql(
         r#"CREATE SUBSCRIPTION "a""B" CONNECTION 'host=/nonexistent' PUBLICATION p
