@@ -3,6 +3,7 @@
 import os
 import shutil
 import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -215,8 +216,10 @@ def test_a_restore_does_not_follow_a_standby_that_was_promoted_outside_pgherd(sc
         cluster.wait_for_replay()
         cluster.run("pause", "--wait")
         standby.query("SELECT pg_promote()")
-        wait_until("its history file is archived", lambda: any(cluster.repository.glob("archive/test/*/00000002.history")))
+        (history,) = wait_until("its history file is archived", lambda: list(cluster.repository.glob("archive/test/*/00000002.history")))
         cluster.run("resume", "--wait")
+        # A target within a second of a promotion is refused for another reason.
+        wait_until("the promotion is in the past", lambda: time.time() > history.stat().st_mtime + 2)
         after_b = cluster.mark("b")[:3]
         cluster.mark("c")
         primary.rest.request("POST", "/backup", {"kind": "wal"}).expect(200)

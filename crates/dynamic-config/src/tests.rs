@@ -161,7 +161,6 @@ fn rows() -> Vec<Row> {
             "failover_consumer_slots",
             "analyze_after_promotion",
             "prewarm_standbys",
-            "synchronous_subscriptions",
         ]
         .map(switch),
     );
@@ -180,7 +179,11 @@ fn rows() -> Vec<Row> {
         json!("no"),
         json!("false"),
     ];
-    for key in ["early_failover", "postgresql.use_slots"] {
+    for key in [
+        "early_failover",
+        "postgresql.use_slots",
+        "synchronous_subscriptions",
+    ] {
         let wrong = vec![json!("perhaps"), json!(2), json!([])];
         rows.push((key, off.clone(), wrong));
     }

@@ -1,6 +1,6 @@
 //! The preloaded libraries of a cluster that is created from a backup.
 
-use super::format::quoted;
+use super::format::render;
 use super::recovery_target::setting;
 use crate::process::error::Outcome;
 use crate::server::file_modes::write_server_file;
@@ -62,8 +62,7 @@ fn without_outward(line: &str) -> Option<(String, String)> {
         Vec::from_iter(selected.map(|(entry, _)| entry)).join(", ")
     };
     let removed = Some(select(true)).filter(|it| !it.is_empty())?;
-    let replacement = format!("{parameter} = {}\n", quoted(&select(false)));
-    Some((replacement, removed))
+    Some((render(&[(parameter, select(false))].into()), removed))
 }
 
 #[cfg(test)]
