@@ -543,25 +543,36 @@ fn a_standby_cluster_is_not_promoted_beside_a_source_that_is_not_fenced() {
 }
 
 #[test]
-fn a_clean_shutdown_of_the_source_is_evidence_before_it_has_been_replayed() {
+fn a_source_that_was_demoted_without_pgherd_is_evidence_before_its_shutdown_is_replayed() {
     let (mut near, far, leader) = pair(1);
     await_row(&far.nodes[1 - leader], 1);
     let leader = &far.nodes[leader];
     leader.sql("SELECT pg_wal_replay_pause()");
-    near.nodes[0].sql("INSERT INTO far VALUES (2)");
-    assert!(near.nodes[0].terminate().success());
+    let source = &mut near.nodes[0];
+    source.sql("INSERT INTO far VALUES (2)");
+    assert!(source.terminate().success());
+    source.write_file("data/standby.signal", "");
+    assert!(pg_ctl(source, "start"));
     assert_eq!(promote(leader, &[]), Ok(()));
     await_row(leader, 2);
+}
+
+#[test]
+fn a_switchover_to_an_unlisted_member_is_not_taken_for_a_shutdown_of_the_source() {
+    let (mut near, far, leader) = pair(2);
+    let listed = near.await_complete();
+    await_row(&far.nodes[leader], 1);
+    assert!(near.nodes[listed].terminate().success());
+    assert_eq!(near.await_primary(), 1 - listed);
+    let refusal = promote(&far.nodes[leader], &[]).expect_err("split-brain");
+    assert!(refusal.contains("not known to be fenced"), "{refusal}");
 }
 
 #[test]
 fn a_site_that_boots_without_its_link_stays_read_only_and_stops_once_it_is_superseded() {
     let (mut near, far, links) = two_sites(1);
     assert!(near.nodes[0].terminate().success());
-    // The source is demonstrably down, and has sent its shutdown checkpoint.
-    let source = json!({"port": near.nodes[0].pg_port});
-    configure(&far, json!({"standby_cluster": source}));
-    assert_eq!(promote(&far.nodes[0], &[]), Ok(()));
+    promote_without_source(&far.nodes[0]);
 
     links.iter().for_each(Proxy::cut);
     // Its next primary gets a higher timeline than the promoted site has.

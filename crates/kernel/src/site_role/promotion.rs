@@ -28,7 +28,8 @@ pub enum Source {
     Demoted {
         lacking: Option<Error>,
     },
-    /// The local WAL ends with the source's shutdown checkpoint, and no server has more.
+    /// The source was demoted without pgherd: the local WAL ends with its shutdown checkpoint, and its
+    /// standbys have neither more WAL nor a primary.
     ShutDown,
     Unknown {
         cause: Error,
@@ -78,8 +79,8 @@ pub fn decision(view: &View, now: Instant) -> Option<Result<(), Error>> {
             match may_change {
                 // The progress of a shutdown checkpoint cannot be observed from here.
                 true => {
-                    "run pgherd promote-cluster again once the other site is demoted or shut down; \
-                     if it hangs, stop it and add --primary-is-down"
+                    "run pgherd promote-cluster again once the other site is demoted; if it has \
+                     been shut down instead, add --primary-is-down"
                 }
                 false => {
                     "make sure that it is down and stays down, and run pgherd promote-cluster \
@@ -116,7 +117,8 @@ pub fn source(view: &View, report: &SiteReport) -> Source {
         SiteResponse::Sample(it) => it.role.is_none() && Some(it.system_id) == view.system_id(),
         response => *response == SiteResponse::Closed,
     };
-    let is_stopped = listed().next().is_some() && listed().all(is_passive);
+    // Refused connections alone also follow a switchover to a host that is not listed.
+    let is_stopped = samples().next().is_some() && listed().all(is_passive);
     if is_stopped && lacking.is_none() && report.ends_with_shutdown == Some(true) {
         return Source::ShutDown;
     }

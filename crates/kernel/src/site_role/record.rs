@@ -112,9 +112,7 @@ fn decide_promotion(view: &View, cluster: &Cluster, record: &mut SiteRecord, now
             // A lost site is no replica of this one, so no start waits for it until it has responded.
             record.known_hosts.clear();
         } else {
-            for host in view.settings.remote_site.iter().flat_map(hosts) {
-                record.known_hosts.entry(host).or_default();
-            }
+            note_hosts(view, record);
         }
     }
 }

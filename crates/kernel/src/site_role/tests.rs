@@ -115,12 +115,14 @@ fn a_promotion_needs_a_fenced_source_or_a_statement_that_nothing_contradicts() {
 }
 
 #[test]
-fn a_clean_shutdown_is_evidence_once_it_has_outlasted_a_restart() {
+fn a_clean_shutdown_is_evidence_once_the_source_has_stayed_a_standby() {
     let (mut view, mut now) = promoting(false).build();
     report(&mut view, SiteResponse::Closed, true, now);
+    assert!(matches!(promotion::decision(&view, now.mono), Some(Err(_))));
+    report(&mut view, sample(true, None, 1000), true, now);
     assert_eq!(promotion::decision(&view, now.mono), None);
     now.mono = now.mono + Duration::from_secs(15);
-    report(&mut view, SiteResponse::Closed, true, now);
+    report(&mut view, sample(true, None, 1000), true, now);
     assert_eq!(promotion::decision(&view, now.mono), Some(Ok(())));
 }
 

@@ -47,7 +47,7 @@ pub async fn query_sites(server: &Arc<Postgres>, query: &SiteQuery) -> SiteRepor
 
     let is_stopped = |it: &SiteServer| match &it.response {
         SiteResponse::Sample(sample) => sample.in_recovery && sample.role.is_none(),
-        response => *response == SiteResponse::Closed,
+        _ => false,
     };
     let ends_with_shutdown = match query.for_promotion && servers.iter().any(is_stopped) {
         true => ends_with_shutdown(server).await,
