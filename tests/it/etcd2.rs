@@ -122,3 +122,26 @@ fn a_v2_cluster_survives_a_switchover_a_node_failure_and_an_agent_restart_withou
     assert!(served.len() > 1, "the primary changed");
     assert_nothing_lost(&cluster, new, &acks);
 }
+
+#[test]
+fn a_standby_that_missed_the_shutdown_of_the_primary_is_not_promoted() {
+    let options = ClusterOptions {
+        etcd_v2: true,
+        ..short_lease_options()
+    };
+    let mut cluster = Cluster::start(2, options);
+    let primary = cluster.await_complete();
+    let standby = 1 - primary;
+    cluster.nodes[standby].terminate();
+    cluster.nodes[primary].sql("CREATE TABLE last ()");
+    cluster.nodes[primary].terminate();
+
+    cluster.nodes[standby].start();
+    eventually(PATIENCE, "the standby waits", || {
+        let node = &cluster.nodes[standby];
+        assert!(!crate::scenario::is_writable(node), "it was promoted");
+        (node.reason() == "BehindShutdown").then_some(())
+    });
+    cluster.nodes[primary].start();
+    assert_eq!(cluster.await_complete(), primary);
+}

@@ -84,12 +84,14 @@ pub(crate) fn of_stopped(view: &View, published: &StatusKey, control: &ControlDa
         return StatusKey {
             flushed,
             ended_on: None,
+            shut_down_on: None,
             ..published.clone()
         };
     }
     StatusKey {
         optime: control.checkpoint_lsn,
         ended_on: None,
+        shut_down_on: None,
         published_by,
         flushed,
         // A leader that was not promoted has written no WAL.

@@ -60,6 +60,9 @@ pub struct StatusKey {
     /// The leader shut down on this timeline and released the lock in the transaction that wrote
     /// this key, so it has no WAL after `optime`. `None` if the leader may have written more.
     pub ended_on: Option<Timeline>,
+    /// Replaces `ended_on` in a DCS without transactions, where the leader may have kept the lock and
+    /// written more.
+    pub shut_down_on: Option<Timeline>,
     /// The primary that had flushed its WAL up to `optime`, and its timeline. `None` if Patroni, an
     /// older release or a standby leader wrote the key.
     pub published_by: Option<(MemberName, Timeline)>,
@@ -84,6 +87,11 @@ pub struct StatusKey {
 }
 
 impl StatusKey {
+    /// The timeline of the clean shutdown at `optime`, if there was one.
+    pub fn shutdown_timeline(&self) -> Option<Timeline> {
+        self.ended_on.or(self.shut_down_on)
+    }
+
     /// The primary that has written this key in maintenance mode.
     pub fn unfenced_primary(&self) -> Option<&MemberName> {
         let (name, _) = self.published_by.as_ref()?;

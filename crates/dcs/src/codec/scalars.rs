@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 const SYSTEM: &str = "pgherd_system_id";
 /// Other fields that only pgherd writes there.
 const ENDED_ON: &str = "pgherd_ended_on";
+const SHUT_DOWN_ON: &str = "pgherd_shut_down_on";
 const PUBLISHED_BY: &str = "pgherd_published_by";
 const UNFENCED: &str = "pgherd_unfenced";
 const FLUSHED: &str = "pgherd_flushed";
@@ -79,6 +80,7 @@ pub(super) fn status(value: &[u8], faults: &mut Faults) -> StatusKey {
             .and_then(Value::as_u64)
             .and_then(|timeline| u32::try_from(timeline).ok())
             .map(Timeline),
+        shut_down_on: own_field(&document, SHUT_DOWN_ON).map(Timeline),
         published_by: own_field::<(String, u32)>(&document, PUBLISHED_BY)
             .map(|(name, timeline)| (MemberName(name), Timeline(timeline))),
         is_unfenced: own_field(&document, UNFENCED).unwrap_or_default(),
@@ -178,8 +180,11 @@ pub fn encode_status(status: &StatusKey) -> Vec<u8> {
     if let Some(system) = status.system {
         document.insert(SYSTEM.into(), system.to_string().into());
     }
-    if let Some(timeline) = status.ended_on {
-        document.insert(ENDED_ON.into(), timeline.0.into());
+    for (name, timeline) in [
+        (ENDED_ON, status.ended_on),
+        (SHUT_DOWN_ON, status.shut_down_on),
+    ] {
+        document.extend(timeline.map(|it| (name.into(), it.0.into())));
     }
     if let Some((name, timeline)) = &status.published_by {
         document.insert(PUBLISHED_BY.into(), serde_json::json!([name, timeline.0]));

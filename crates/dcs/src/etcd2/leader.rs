@@ -56,7 +56,7 @@ impl DcsWrites for Etcd2 {
     }
 
     /// Writes the status before removing the key. Otherwise a fast successor would read a stale
-    /// status, as after a crash. The two steps are not atomic, so `ended_on` is omitted: the leader
+    /// status, as after a crash. The two steps are not atomic, so `ended_on` is weakened: the leader
     /// may continue if the second step fails.
     async fn release(
         &self,
@@ -67,6 +67,8 @@ impl DcsWrites for Etcd2 {
         if let Some(status) = status {
             let status = StatusKey {
                 ended_on: None,
+                // This also discards the value that the status has inherited.
+                shut_down_on: status.ended_on,
                 ..status
             };
             let value = |previous: Option<&[u8]>| codec::rewrite_status(&status, previous);

@@ -44,6 +44,7 @@ const STATUS: DcsWrite = DcsWrite::Status(StatusKey {
     consumer_slots: std::collections::BTreeMap::new(),
     system: None,
     ended_on: None,
+    shut_down_on: None,
     published_by: None,
     is_unfenced: false,
     flushed: std::collections::BTreeMap::new(),

@@ -226,7 +226,7 @@ pub fn before_shutdown(it: &Facts) -> Option<Verdict> {
         && !end.is_zero();
     let is_behind = status.system == view.system_id()
         && it.settings.standby_cluster.is_none()
-        && it.timeline <= Some(status.ended_on?)
+        && it.timeline <= Some(status.shutdown_timeline()?)
         && end < shutdown;
     let was_streaming =
         view.lineage.has_streamed && (it.has_ballot() || end >= view.lineage.last_published);

@@ -111,7 +111,7 @@ impl View {
         let Some(cluster) = self.cluster.get() else {
             return;
         };
-        if cluster.status.ended_on.is_none() {
+        if cluster.status.shutdown_timeline().is_none() {
             self.lineage.last_published = cluster.status.optime;
         }
         let flushed = self.own_flushed(cluster);
@@ -127,7 +127,7 @@ impl View {
         self.lineage.has_streamed &= !matches!(postgres.server, Server::Stopped | Server::Starting);
         // After the shutdown of the primary, the upstream can only be another standby.
         self.lineage.has_streamed |=
-            cluster.status.ended_on.is_none() && serving.is_some_and(|it| it.streaming);
+            cluster.status.shutdown_timeline().is_none() && serving.is_some_and(|it| it.streaming);
         let local = match serving {
             Some(running) => running.timeline.zip(running.position()),
             None => postgres
