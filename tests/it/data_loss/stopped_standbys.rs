@@ -2,6 +2,7 @@
 
 use crate::scenario::*;
 use crate::support::*;
+use pgherd_testkit::wal_receiver::WalReceiver;
 
 #[test]
 fn standbys_that_stream_from_each_other_still_wait_for_the_primary() {
@@ -31,17 +32,13 @@ fn a_primary_that_could_not_record_its_shutdown_keeps_its_commits() {
     let mut cluster = Cluster::prepare(2, short_lease_options());
     start_with_ledger(&mut cluster);
     enable_rewind(&cluster);
+    let _archiver = WalReceiver::start(&cluster.nodes[0], "archiver", None);
     cluster.nodes[1].terminate();
-    insert_rows(&cluster.nodes[0], 1..=10);
-    let flushed = cluster.nodes[0].sql("SELECT pg_current_wal_flush_lsn() - '0/0'");
-    let flushed: u64 = flushed[0].parse().expect("a position");
-    let record = cluster.nodes[0]
-        .directory()
-        .join("data.pgherd/protected-wal");
-    eventually(PATIENCE, "the primary records its position", || {
-        let text = std::fs::read_to_string(&record).ok()?;
-        (text.split(' ').nth(2)?.parse::<u64>().ok()? >= flushed).then_some(())
+    eventually(PATIENCE, "the primary has seen its standby leave", || {
+        let members = cluster.nodes[0].get("/cluster")?.json();
+        (members["members"].as_array()?.len() == 1).then_some(())
     });
+    insert_rows(&cluster.nodes[0], 1..=10);
     cluster.nodes[0].cut_etcd();
     cluster.nodes[0].terminate();
 

@@ -162,7 +162,21 @@ fn an_asynchronous_primary_protects_its_wal_while_every_standby_is_stopped() {
             .map(|it| (it.lsn, it.is_unreplicated))
     };
     assert_eq!(protected(&["b"]), None);
-    assert_eq!(protected(&["b", "c"]), Some((Lsn(5000), true)));
+    assert_eq!(protected(&["b", "c"]), Some((Lsn(u64::MAX), true)));
+}
+
+#[test]
+fn the_protection_of_a_lone_primary_ends_where_a_standby_returns() {
+    let stopped = |doc: &mut pgherd_types::MemberDoc| doc.shutting_down = true;
+    let alone = primary()
+        .with_member("b", stopped)
+        .with_member("c", stopped);
+    let lineage = alone.build().0.lineage;
+    let (view, _) = primary()
+        .with_view(|view| view.lineage = lineage)
+        .with_server(|it| it.flushed = Lsn(5000))
+        .build();
+    assert_eq!(view.lineage.protected().map(|it| it.lsn), Some(Lsn(5000)));
 }
 
 #[test]

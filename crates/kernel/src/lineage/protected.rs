@@ -7,7 +7,7 @@
 //! Every rightful successor has that WAL. If the next timeline begins earlier, only the former
 //! primary may have the commits in between.
 //!
-//! An asynchronous primary records its own position while an operator has stopped every standby. A
+//! An asynchronous primary protects all its WAL while an operator has stopped every standby. A
 //! managed store loses its quorum with them, so they may start first and know nothing of that WAL.
 //!
 //! A leader that a manual failover has promoted lists the timeline that it has ended in the `status`
@@ -18,34 +18,43 @@ use crate::state::lineage::{Diverged, Protected};
 use alloc::vec::Vec;
 use pgherd_types::{
     Cluster, ControlData, Lsn, PostgresState, RunningServer, StandbyNames, SyncMode, SyncName,
-    SyncNames, Timeline, TimelineCause,
+    SyncNames, SystemId, Timeline, TimelineCause,
 };
 
 impl View {
     /// Must follow [`Self::note_confirmations`].
     pub(crate) fn note_protected(&mut self, state: &PostgresState) {
-        let protected = || {
-            let primary = state.running().filter(|it| !it.in_recovery)?;
-            let is_unreplicated = self.runs_alone(primary);
-            Some(Protected {
-                is_unreplicated,
-                system: state.control()?.system_id,
-                timeline: primary.timeline?,
-                lsn: match is_unreplicated {
-                    true => primary.flushed,
-                    false => self.protected_lsn(primary)?,
-                },
-            })
+        let Some((system, timeline, primary)) = primary_in(state).filter(|_| !self.runs_alone())
+        else {
+            return;
         };
-        if let Some(protected) = protected() {
-            self.lineage.protected_up_to(protected);
+        self.lineage.limit_protected((timeline, primary.flushed));
+        if let Some(lsn) = self.protected_lsn(primary) {
+            self.lineage.protected_up_to(Protected {
+                system,
+                timeline,
+                lsn,
+                is_unreplicated: false,
+            });
         }
     }
 
-    fn runs_alone(&self, primary: &RunningServer) -> bool {
+    /// Follows every observation, because the primary may be stopped before its next health check.
+    pub(crate) fn note_lone_primary(&mut self) {
+        let primary = self.postgres.get().and_then(|it| primary_in(it));
+        if let Some((system, timeline, _)) = primary.filter(|_| self.runs_alone()) {
+            self.lineage.protected_up_to(Protected {
+                system,
+                timeline,
+                lsn: Protected::ALL_WAL,
+                is_unreplicated: true,
+            });
+        }
+    }
+
+    fn runs_alone(&self) -> bool {
         let mut peers = self.peers.api_urls().peekable();
         self.settings.sync_mode() == SyncMode::Off
-            && primary.walsenders.is_empty()
             && peers.peek().is_some()
             && peers.all(|(name, _)| self.peers.has_left(name))
     }
@@ -87,6 +96,11 @@ impl View {
     }
 }
 
+fn primary_in(state: &PostgresState) -> Option<(SystemId, Timeline, &RunningServer)> {
+    let primary = state.running().filter(|it| !it.in_recovery)?;
+    Some((state.control()?.system_id, primary.timeline?, primary))
+}
+
 /// The timelines that this primary has ended in a manual failover.
 pub(crate) fn accepted_losses(view: &View, running: &RunningServer) -> Vec<Timeline> {
     let ended = running.history.iter().map(|row| row.timeline);
@@ -95,14 +109,17 @@ pub(crate) fn accepted_losses(view: &View, running: &RunningServer) -> Vec<Timel
         .collect()
 }
 
-/// The end of the protected WAL, if the leader lacks some of it and no operator has accepted that.
-pub(crate) fn unaccepted_loss(view: &View, cluster: &Cluster, found: &Diverged) -> Option<Lsn> {
-    let Protected {
+/// Whether the leader lacks protected WAL, and no operator has accepted that.
+pub(crate) fn has_unaccepted_loss(view: &View, cluster: &Cluster, found: &Diverged) -> bool {
+    let Some(Protected {
         system,
         timeline,
         lsn,
         is_unreplicated,
-    } = view.lineage.protected()?;
+    }) = view.lineage.protected()
+    else {
+        return false;
+    };
     let mut rows = cluster.current_history().iter();
     let is_continued = rows.any(|row| row.timeline == timeline && lsn <= row.switch_lsn);
     let recovered = cluster.origin(TimelineCause::StoreRecovery);
@@ -112,5 +129,5 @@ pub(crate) fn unaccepted_loss(view: &View, cluster: &Cluster, found: &Diverged) 
         || view.settings.standby_cluster.is_some()
         || (view.settings.sync_mode() == SyncMode::Off && !is_unreplicated);
     let is_local = view.system_id() == Some(system) && found.timeline == timeline;
-    (is_local && !is_continued && !is_accepted).then_some(lsn)
+    is_local && !is_continued && !is_accepted
 }

@@ -34,7 +34,7 @@
 
 use crate::lineage::divergence::{has_no_acknowledged_commit, is_covered_by_policy};
 use crate::lineage::origin::comparison;
-use crate::lineage::protected::unaccepted_loss;
+use crate::lineage::protected::has_unaccepted_loss;
 use crate::replica::source::Source;
 use crate::state::lineage::Diverged;
 use crate::state::update::ViewUpdate;
@@ -44,7 +44,7 @@ use crate::{Reason, View};
 use alloc::borrow::ToOwned;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, ControlData, Error, Instant, Lsn, Member, MemberName, Operation, Upstream, err,
+    Cluster, ControlData, Error, Instant, Member, MemberName, Operation, Upstream, err,
 };
 
 /// Failed `pg_rewind` attempts after which the member may be reinitialized.
@@ -68,9 +68,9 @@ fn unknown_timeline() -> Error {
     )
 }
 
-fn protected_commits(end: Lsn) -> Error {
+fn protected_commits() -> Error {
     err!(
-        "the leader lacks WAL up to {end} that a failover should have kept, so this may be the \
+        "the leader lacks WAL that a failover should have kept, so this may be the \
          only copy of acknowledged commits and it is not rewound or reinitialized automatically",
         hint = "save any data you need, then accept the loss with pgherd reinit"
     )
@@ -188,7 +188,7 @@ pub fn diverged(
         || !is_covered_by_policy(cluster, &found);
     let protection = match is_foreign {
         true => Some(unknown_timeline()),
-        false => unaccepted_loss(view, cluster, &found).map(protected_commits),
+        false => has_unaccepted_loss(view, cluster, &found).then(protected_commits),
     };
     if protection.is_some() && !compared.is_disposable && !control.rewind_interrupted {
         if !cluster.status_is_leaders && leader.doc.pgherd.is_some() {

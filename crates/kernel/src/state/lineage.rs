@@ -25,6 +25,12 @@ pub struct Protected {
     pub is_unreplicated: bool,
 }
 
+impl Protected {
+    /// The position while every standby is stopped. It covers whatever the primary writes until it
+    /// stops too.
+    pub const ALL_WAL: Lsn = Lsn(u64::MAX);
+}
+
 /// What the standbys have flushed of the timeline on which this node was last the primary.
 #[derive(Clone, Debug, Default)]
 pub struct Confirmations {
@@ -122,6 +128,15 @@ impl LineageMemory {
 
     pub fn protected(&self) -> Option<Protected> {
         self.protected
+    }
+
+    /// A standby has returned while the primary's WAL ended here.
+    pub fn limit_protected(&mut self, (timeline, end): Position) {
+        if let Some(it) = &mut self.protected
+            && (it.timeline, it.lsn) == (timeline, Protected::ALL_WAL)
+        {
+            it.lsn = end;
+        }
     }
 
     pub fn protected_up_to(&mut self, protected: Protected) {

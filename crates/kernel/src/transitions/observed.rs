@@ -25,6 +25,7 @@ impl View {
         self.note_leader_change(before.as_deref(), health, now);
         self.check_former_primary(now.mono);
         self.note_lost_wal(now.mono);
+        self.note_lone_primary();
         if let Some(cluster) = self.cluster.get() {
             self.unreplicated.check_key(cluster, &self.me.name);
         }
