@@ -141,6 +141,8 @@ pub struct Checks {
     pub protected_timelines: BTreeSet<Timeline>,
     /// The timelines whose asynchronous primary has run after an operator had stopped every standby.
     pub timelines_run_alone: BTreeSet<Timeline>,
+    /// The nodes that have accepted writes, and on which timelines.
+    pub primaries: BTreeSet<(usize, Timeline)>,
     /// The end of every commit record, acknowledged or not.
     pub commit_records: BTreeSet<(Timeline, u64)>,
     /// The timelines that the next promotion skipped while the guarantee was in effect.
@@ -181,6 +183,7 @@ impl Checks {
             early_failovers: BTreeSet::new(),
             protected_timelines: BTreeSet::new(),
             timelines_run_alone: BTreeSet::new(),
+            primaries: BTreeSet::new(),
             commit_records: BTreeSet::new(),
             skipped_timelines: BTreeSet::new(),
             has_replicated_across_sites: false,

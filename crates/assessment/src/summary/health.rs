@@ -34,6 +34,7 @@ pub fn problems(
         problems.extend(found.into_iter().flatten().map(|it| it.of(member.name())));
     }
     problems.extend(blocked_commits(observed));
+    problems.extend(pending_promotion(observed));
     problems.extend(cluster_operation::problems(observed));
     problems.extend(conditions.iter().filter_map(Reported::problem));
     problems.extend(departed.keys().map(|name| {
@@ -72,6 +73,16 @@ pub fn verdict(observed: &Observed, problems: &[Problem]) -> Verdict {
     let title = observed.leader_title();
     let text = format!("the {title} {leader} is running with {replicas}");
     Verdict::new(Level::Ok, Answer::Yes, text)
+}
+
+/// The standby leader reports a refusal itself.
+fn pending_promotion(observed: &Observed) -> Option<Problem> {
+    let site = &observed.cluster.site;
+    let is_requested = site.source.is_some() && observed.status.settings.standby_section.is_none();
+    (is_requested && site.refusal.is_none()).then(|| {
+        let text = "the promotion of this standby cluster was requested, and is not approved yet";
+        Problem::new("promotion_pending", Warning, text)
+    })
 }
 
 fn split_brain(observed: &Observed) -> Option<Problem> {

@@ -71,7 +71,7 @@ fn may_have_unseen_primary(observed: &Observed) -> bool {
     status.settings.pause
         || observed.is_outdated
         || may_be_unfenced
-        || !observed.cluster.unfenced_members().is_empty()
+        || (observed.cluster).needs_down_statement(&status.settings, &status.name)
         || (observed.cluster.leader.is_some() && observed.leader().is_none_or(is_unseen))
         || (observed.members.iter())
             .any(|member| knows_of_primary(member) || may_be_primary(member))

@@ -96,6 +96,9 @@ struct Claim {
     since: Instant,
     /// The primary's position at `since`.
     wal_at_connect: Lsn,
+    /// The member's position when its PostgreSQL last became reachable. It may have been cloned up to
+    /// there.
+    wal_at_return: Lsn,
     agent: Option<AgentReport>,
     /// The member may get its WAL from elsewhere, so only its agent can confirm the connection.
     needs_agent: bool,
@@ -157,6 +160,7 @@ impl Identities {
                     contested,
                     since: at,
                     wal_at_connect: position,
+                    wal_at_return: Lsn::default(),
                     agent: None,
                     needs_agent: false,
                     attempts: FailureSeries::default(),
@@ -322,11 +326,15 @@ impl Identities {
             return;
         };
         query.is_pending = false;
+        if claim.server == Some(ServerReport::Unavailable) {
+            claim.wal_at_return = position.unwrap_or_default();
+        }
+        let known_wal = claim.wal_at_connect.max(claim.wal_at_return);
         claim.server = Some(match position {
             None if claim.stalled_at >= Some(sent_at.minus(SERVER_QUERY_INTERVAL)) => return,
             None => ServerReport::Unavailable,
             Some(position) if position < query.acknowledged => ServerReport::Behind,
-            Some(position) if position > claim.wal_at_connect => ServerReport::Receives,
+            Some(position) if position > known_wal => ServerReport::Receives,
             Some(_) => ServerReport::CaughtUp,
         });
     }

@@ -50,7 +50,11 @@ impl World {
         let published = cluster.status.optime.0;
         // Another primary may have written real WAL at the same positions.
         let publisher = cluster.status.published_by.as_ref();
-        let is_publisher = |n: usize| publisher.is_none_or(|it| it.0 == self.nodes[n].me.name);
+        // A standby leader that has started since the padding was written cannot publish it.
+        let is_publisher = |n: usize| match publisher {
+            Some((name, _)) => *name == self.nodes[n].me.name,
+            None => cluster.status.padding.is_some(),
+        };
         let last_padding = self.checks.last_padding.filter(|(n, _)| is_publisher(*n));
         let padding = last_padding.map_or(0, |(_, padding)| {
             let end = padding.end.0.min(published);

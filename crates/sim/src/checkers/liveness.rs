@@ -29,11 +29,14 @@ impl World {
         let Some(leader) = self.nodes.iter().position(|it| it.pg.writable) else {
             return;
         };
+        let timeline = self.nodes[leader].pg.data.as_ref().map(|it| it.timeline);
+        self.checks
+            .primaries
+            .extend(timeline.map(|it| (leader, it)));
         let is_stopped = |n: usize| self.nodes[n].was_shut_down;
         let mut others = (0..self.nodes.len()).filter(|n| *n != leader);
         let is_asynchronous = self.evidence(leader).sync_mode == SyncMode::Off;
         if is_asynchronous && others.all(|n| is_stopped(n) && self.nodes[n].pg.receiver.is_none()) {
-            let timeline = self.held(leader).map(|(timeline, _)| timeline);
             self.checks.timelines_run_alone.extend(timeline);
         }
     }
@@ -261,7 +264,7 @@ impl World {
     /// that WAL was covered, or was written after an operator had stopped every standby.
     fn has_unaccepted_loss(&self, n: usize) -> bool {
         self.nodes[n].pg.data.as_ref().is_some_and(|it| {
-            (!it.standby_signal || it.former_primary_on == Some(it.timeline))
+            self.checks.primaries.contains(&(n, it.timeline))
                 && (self.checks.guarantee.truncated.contains(&it.timeline)
                     || self.checks.timelines_run_alone.contains(&it.timeline))
                 && !(self.etcd.cluster.status.accepted_losses).contains(&it.timeline)
