@@ -131,43 +131,41 @@ const MEASUREMENT_ERROR: u64 = 2;
 const SAMPLING_ERROR: u64 = 5;
 
 impl Exemption {
-    /// The number of runs that used the exemption, in the order of [`Baseline`]. The numbers for
-    /// `UndetectableDiskRestore`, `RestoredVoter`, `UnacceptedLoss` and `UnfencedMember` are
-    /// estimated from fewer seeds.
+    /// The number of runs that used the exemption, in the order of [`Baseline`].
     pub fn measured(self) -> [u64; 5] {
         match self {
-            Self::LeaderKeyRemoved => [4, 1, 0, 0, 1],
-            Self::MaintenanceMode => [19, 7, 13, 0, 9],
+            Self::LeaderKeyRemoved => [4, 0, 0, 0, 1],
+            Self::MaintenanceMode => [0, 0, 0, 0, 0],
             Self::UnseenStandbyLeader => [0, 0, 0, 0, 0],
             Self::LeaseJustRevoked => [1, 0, 0, 0, 0],
-            Self::FailsafePrimary => [3, 0, 0, 0, 1],
+            Self::FailsafePrimary => [4, 0, 0, 0, 1],
             Self::LateCommand => [1, 0, 0, 0, 0],
-            Self::UnguaranteedCommit => [142, 26, 26, 0, 25],
-            Self::AcceptedDataLoss => [1, 2, 1, 0, 4],
-            Self::GuaranteeSuspended => [3, 2, 5, 0, 0],
-            Self::ForeignReceiver => [93, 32, 36, 0, 24],
-            Self::UndetectableDiskRestore => [8, 3, 3, 0, 3],
+            Self::UnguaranteedCommit => [77, 1, 0, 0, 0],
+            Self::AcceptedDataLoss => [2, 1, 2, 0, 3],
+            Self::GuaranteeSuspended => [2, 1, 3, 0, 0],
+            Self::ForeignReceiver => [80, 33, 42, 0, 26],
+            Self::UndetectableDiskRestore => [0, 0, 2, 0, 0],
             Self::RestoredSyncKey => [0, 0, 0, 0, 0],
-            Self::RestoredVoter => [25, 10, 10, 0, 10],
-            Self::ManualReinitialization => [187, 82, 79, 0, 81],
-            Self::AbandonedTimeline => [13, 3, 7, 1, 4],
-            Self::ManualFailoverNeeded => [8, 2, 1, 0, 1],
+            Self::RestoredVoter => [29, 9, 16, 0, 8],
+            Self::ManualReinitialization => [176, 81, 66, 0, 75],
+            Self::AbandonedTimeline => [7, 3, 5, 1, 3],
+            Self::ManualFailoverNeeded => [16, 2, 2, 0, 3],
             Self::ForeignData => [3, 2, 7, 0, 3],
-            Self::UnknownTimeline => [66, 16, 48, 1, 34],
-            Self::PermanentDivergence => [212, 79, 202, 25, 151],
-            Self::UnacceptedLoss => [2, 1, 1, 0, 1],
-            Self::UninformedAgent => [19, 28, 44, 0, 5],
-            Self::FailsafeAck => [15, 2, 12, 1, 6],
-            Self::NotInFailsafeKey => [0, 0, 2, 0, 0],
-            Self::PromotionBackoff => [7, 1, 2, 0, 1],
-            Self::AwaitedFence => [50, 6, 2, 0, 9],
-            Self::MissedExpiry => [5, 7, 15, 0, 6],
-            Self::UnfencedMember => [19, 8, 8, 0, 8],
+            Self::UnknownTimeline => [12, 7, 15, 1, 11],
+            Self::PermanentDivergence => [208, 71, 196, 22, 144],
+            Self::UnacceptedLoss => [1, 1, 1, 0, 0],
+            Self::UninformedAgent => [16, 35, 56, 0, 4],
+            Self::FailsafeAck => [21, 3, 14, 1, 6],
+            Self::NotInFailsafeKey => [0, 0, 1, 0, 0],
+            Self::PromotionBackoff => [6, 0, 2, 0, 0],
+            Self::AwaitedFence => [46, 9, 1, 0, 10],
+            Self::MissedExpiry => [12, 7, 12, 0, 6],
+            Self::UnfencedMember => [15, 5, 11, 0, 4],
             Self::RaceBackoff => [0, 0, 0, 0, 0],
             Self::UnverifiableHolder => [0, 0, 0, 0, 0],
             Self::PositionsAfterRollback => [4, 0, 0, 0, 0],
-            Self::UnsafeSlotWarning => [15, 6, 10, 0, 6],
-            Self::IsolatedReplica => [10, 6, 32, 2, 19],
+            Self::UnsafeSlotWarning => [14, 6, 10, 0, 3],
+            Self::IsolatedReplica => [11, 8, 29, 2, 22],
         }
     }
 
