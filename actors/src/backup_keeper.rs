@@ -26,8 +26,8 @@ use pgherd_postgres::repository::results::RecordedFailure;
 use pgherd_postgres::{OperationControl, Outcome, Postgres, RepositoryOptions};
 use pgherd_process::task::spawn_blocking;
 use pgherd_types::{
-    BackupKind, BackupReport, Error, Instant, MemberName, NodeStatus, Result, ResultExt, Role,
-    Server, SystemId, Timeline, WallTime, bail, err,
+    BackupKind, BackupReport, ClusterId, Error, Instant, MemberName, NodeStatus, Result, ResultExt,
+    Role, Server, SystemId, Timeline, WallTime, bail, err,
 };
 use serde_json::json;
 use std::sync::Arc;
@@ -56,6 +56,8 @@ pub struct BackupKeeper {
     events: EventSink,
     /// The section `backup` at the last tick. A survey writes pgBackRest's configuration.
     repository: Option<RepositoryOptions>,
+    /// The ID in the DCS at the last tick.
+    cluster_id: Option<ClusterId>,
     duty: Duty,
     /// The last survey in this duty.
     survey: Option<Surveyed>,
@@ -157,6 +159,7 @@ impl BackupKeeper {
             status,
             reported,
             events,
+            cluster_id: None,
             duty: Duty::None,
             survey: None,
             surveying_since: None,
@@ -186,6 +189,9 @@ impl BackupKeeper {
         }
         let repository = self.server.current().backup.clone();
         self.is_outdated |= std::mem::replace(&mut self.repository, repository) != self.repository;
+        if let Some(cluster) = status.cluster().filter(|it| it.id != self.cluster_id) {
+            (self.cluster_id, self.is_outdated) = (cluster.id.clone(), true);
+        }
         let is_running = is_running(&status);
         let is_primary = matches!(duty, Duty::Primary(..));
         self.watch_stream(&status, now);
@@ -229,6 +235,7 @@ impl BackupKeeper {
         let leaders_label = leaders_label(status);
         let (timeline, leader_has_backup) = (self.timeline(), leaders_label.is_some());
         let is_substitute = timeline.is_none() && (duty != Duty::Standby || !has_primary(status));
+        let id = self.cluster_id.clone();
         let work = async move {
             let Some(timeline) = timeline else {
                 let survey = on_thread(move |control| {
@@ -236,8 +243,8 @@ impl BackupKeeper {
                         expect_repository(&server)?;
                     }
                     match is_substitute {
-                        true => survey_without_primary(&server, control),
-                        false => survey_as_standby(&server, control),
+                        true => survey_without_primary(&server, id.as_ref(), control),
+                        false => survey_as_standby(&server, id.as_ref(), control),
                     }
                 });
                 return (None, survey.await);
@@ -245,7 +252,10 @@ impl BackupKeeper {
             let archiver = archiver_trouble(&server).await.ok();
             (
                 archiver,
-                on_thread(move |control| survey_as_primary(&server, timeline, control)).await,
+                on_thread(move |control| {
+                    survey_as_primary(&server, id.as_ref(), timeline, control)
+                })
+                .await,
             )
         };
         mailbox::after(ctx, work, move |(archiver, result), keeper, ctx| {
@@ -282,6 +292,8 @@ impl BackupKeeper {
             return;
         };
         let survey = match (&surveyed.result, &self.archiver) {
+            // The cause may have been removed since this survey began. Another one follows.
+            (Err(_), _) if self.is_outdated => return,
             (Err(cause), _) | (_, Some(ArchiverTrouble::NotConfigured(cause))) => {
                 return self.attempts.refuse_request(cause);
             }

@@ -3,13 +3,15 @@
 //! change, and waits for the result. It makes no decisions: the leader and the candidates act on
 //! the key. `failover` (with `await_leader`) handles switchover and failover, `config` (with
 //! `merge`) the dynamic configuration, and `operation` rolling restarts and major upgrades.
-//! `history` and `growth` are the leader's own work on the dynamic configuration.
+//! `history` and `growth` are the leader's own work on the dynamic configuration, and `identity`
+//! records the cluster's ID.
 
 mod await_leader;
 mod config;
 mod failover;
 mod growth;
 mod history;
+mod identity;
 mod merge;
 mod operation;
 
@@ -79,6 +81,9 @@ impl Actor for ClusterRequests {
         ctx.set_mailbox_capacity(MAILBOX_CAPACITY);
         pgherd_process::task::spawn(history::watch(self.access.clone()));
         pgherd_process::task::spawn(growth::watch(self.access.clone()));
+        if let Some(server) = self.server.clone() {
+            pgherd_process::task::spawn(identity::watch(self.access.clone(), server));
+        }
     }
 }
 

@@ -39,6 +39,10 @@ pub struct BackupArguments {
     /// Start again with an empty repository, after the backups in it were lost.
     #[arg(long)]
     create_repository: bool,
+    /// Take the repository over from the cluster that this one replaces. The retention then expires
+    /// that cluster's backups.
+    #[arg(long, conflicts_with = "create_repository")]
+    take_over: bool,
     #[command(subcommand)]
     command: Option<BackupCommand>,
 }
@@ -81,9 +85,11 @@ impl BackupArguments {
 pub async fn backup(session: &Session<'_>, arguments: &BackupArguments) -> Outcome {
     let scope = session.scope(None)?;
     match &arguments.command {
-        Some(_) if arguments.full || arguments.create_repository => Err(Stop::Usage(err!(
-            "--full and --create-repository apply only to taking a backup"
-        ))),
+        Some(_) if arguments.full || arguments.create_repository || arguments.take_over => {
+            Err(Stop::Usage(err!(
+                "--full, --create-repository and --take-over apply only to taking a backup"
+            )))
+        }
         Some(BackupCommand::Verify(own)) => {
             copy::verify(session, &scope, own.own.scratch.as_deref()).await
         }
@@ -93,13 +99,12 @@ pub async fn backup(session: &Session<'_>, arguments: &BackupArguments) -> Outco
         Some(BackupCommand::Expire(_)) => expire(session, &session.cluster(&scope).await?).await,
         None => {
             let cluster = session.cluster(&scope).await?;
-            if arguments.create_repository {
-                request(
-                    session,
-                    leader(&cluster)?,
-                    BackupRequestKind::CreateRepository,
-                )
-                .await?;
+            let create = arguments
+                .create_repository
+                .then_some(BackupRequestKind::CreateRepository);
+            let take_over = arguments.take_over.then_some(BackupRequestKind::TakeOver);
+            if let Some(kind) = create.or(take_over) {
+                request(session, leader(&cluster)?, kind).await?;
             }
             take(session, leader(&cluster)?, arguments.full).await
         }

@@ -131,6 +131,9 @@ class Etcd:
     def put(self, key: str, value: str) -> None:
         self.members[0].call("kv/put", {"key": _encode(key), "value": _encode(value)})
 
+    def delete(self, key: str) -> None:
+        self.members[0].call("kv/deleterange", {"key": _encode(key)})
+
     def lease(self, key: str) -> dict[str, str]:
         """The lease of a key, with `TTL` and `grantedTTL`. Empty if the key does not exist."""
         entries = self.read("kv/range", {"key": _encode(key)}).get("kvs")

@@ -50,9 +50,10 @@ pub(crate) async fn request(
         Some(Some("wal")) => RequestBackup::ArchiveWal,
         Some(Some("expire")) => RequestBackup::Expire,
         Some(Some("create_repository")) => RequestBackup::CreateRepository,
+        Some(Some("take_over")) => RequestBackup::TakeOver,
         Some(_) => {
             return Err(bad(
-                "kind must be full, incremental, wal, expire or create_repository",
+                "kind must be full, incremental, wal, expire, create_repository or take_over",
             ));
         }
     };

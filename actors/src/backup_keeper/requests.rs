@@ -4,7 +4,7 @@ use super::{BackupKeeper, Duty, not_primary, on_thread};
 use actix::prelude::*;
 use pgherd_api::backup::BackupStatus;
 use pgherd_api::cluster_operation::ClusterOperationAccepted;
-use pgherd_backup::{archive_now, create_repository, expire_backups};
+use pgherd_backup::{archive_now, create_repository, expire_backups, take_over_repository};
 use pgherd_clock::boottime;
 use pgherd_messages::backup_keeper::{QueryBackups, RequestBackup};
 use pgherd_messages::cluster_requests::Reply;
@@ -71,6 +71,21 @@ impl Handler<RequestBackup> for BackupKeeper {
                     archive_now(&server, control).map(|()| "the current WAL is archived".to_owned())
                 });
             }
+            (RequestBackup::TakeOver, _) => match self.cluster_id.clone().zip(timeline) {
+                Some((id, timeline)) => {
+                    return self.reply_after(move |control| {
+                        take_over_repository(&server, &id, timeline, control)
+                            .map(|()| "the repository belongs to this cluster".to_owned())
+                    });
+                }
+                None => Reply::new(
+                    409,
+                    err!(
+                        "the primary is not running, or has not recorded the ID of the cluster yet",
+                        hint = "try again in a few seconds"
+                    ),
+                ),
+            },
             (RequestBackup::CreateRepository, _) => {
                 return self.reply_after(move |control| {
                     create_repository(&server, control)

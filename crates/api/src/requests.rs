@@ -92,7 +92,8 @@ document! {
 
     pub struct BackupRequest {
         /// The default is `incremental`. `wal` only archives the current WAL, `expire` applies the
-        /// retention, and `create_repository` replaces a lost repository.
+        /// retention, `create_repository` replaces a lost repository, and `take_over` claims that of
+        /// another cluster.
         kind?: Option<BackupRequestKind>,
     }
 
@@ -157,6 +158,7 @@ pub enum BackupRequestKind {
     Wal,
     Expire,
     CreateRepository,
+    TakeOver,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]

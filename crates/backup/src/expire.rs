@@ -60,6 +60,7 @@ pub(super) fn run(
     expiry: Expiry,
     timeline: Option<Timeline>,
 ) -> Outcome<Vec<String>> {
+    repository.require_ownership()?;
     let value = |name| repository.options.value("expire", name);
     let (retention, is_in_days) = match expiry {
         Expiry::None => return Ok(Vec::new()),

@@ -1,6 +1,6 @@
 //! Backups and point-in-time recovery with pgBackRest (docs/operate/backups.md).
 //!
-//! - `stanza` prepares the repository, and `survey` inspects it.
+//! - `stanza` prepares the repository, `owner` keeps other clusters out of it, and `survey` inspects it.
 //! - `archiver` watches the primary's archiver, and `backlog` archives what that has left.
 //! - `take` runs a backup, and `expire` removes old ones.
 //! - `check` finds the target of a restore, and `in_place` carries out its steps.
@@ -12,6 +12,7 @@ mod check;
 mod copy;
 mod expire;
 mod in_place;
+mod owner;
 mod source;
 pub mod stanza;
 mod survey;
@@ -26,6 +27,7 @@ pub use check::{check as check_restore, require_place_beside, switch_wal};
 pub use copy::{CopyRequest, RecoveredCopy};
 pub use expire::{Expiry, expire as expire_backups};
 pub use in_place::run_step as run_restore_step;
+pub use owner::take_over as take_over_repository;
 pub use source::{
     SourceReport, inspect as inspect_backup_source, require_unused as require_unused_repository,
 };

@@ -18,7 +18,7 @@ fn record(server: &Postgres) -> (std::path::PathBuf, String) {
     (server.options.known_stanza_file(), text.collect())
 }
 
-fn is_expected(server: &Postgres) -> Outcome<bool> {
+pub(super) fn is_expected(server: &Postgres) -> Outcome<bool> {
     let (file, text) = record(server);
     Ok(files::read(&file)?.as_deref() == Some(text.as_bytes()))
 }
@@ -104,6 +104,7 @@ pub fn follow_upgrade(
                 && it.major_version == from
                 && major_version(&server.options.data_dir) != Some(from) =>
         {
+            repository.require_ownership()?;
             // Afterwards the stanza refuses the old version's WAL. The keeper reports a failure.
             let _ = super::backlog::archive(server, control);
             change_stanza(server, &repository, repository.command("stanza-upgrade"))?;

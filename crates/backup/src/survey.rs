@@ -1,6 +1,6 @@
 //! Prepares the repository for the primary, and reports what can be recovered from it.
 
-use super::stanza;
+use super::{owner, stanza};
 use pgherd_postgres::config_files::restore_command;
 use pgherd_postgres::data_dir::removal::remove_entry;
 use pgherd_postgres::data_dir::wal::timeline_files;
@@ -14,7 +14,7 @@ use pgherd_postgres::repository::resolve::Contents;
 use pgherd_postgres::repository::version::require_support;
 use pgherd_postgres::server::control_data::major_version;
 use pgherd_postgres::server::{Postgres, archive_status};
-use pgherd_types::{Error, Timeline, WallTime, err};
+use pgherd_types::{ClusterId, Error, Timeline, WallTime, err};
 
 /// The repository as one member sees it. A standby only lists the backups and the timelines.
 #[derive(Clone, Debug, Default)]
@@ -42,6 +42,10 @@ pub struct Survey {
 
 /// Writes pgBackRest's configuration, which PostgreSQL needs from its start.
 pub fn prepare(server: &Postgres) -> Outcome<()> {
+    // A running archiver uses the new file at once.
+    if !stanza::is_expected(server)? {
+        owner::block(server)?;
+    }
     let repository_control = OperationControl::new(None);
     let repository = Repository::of(server, &repository_control)?;
     for entry in pgherd_postgres::server::files::entries(&repository.work)? {
@@ -61,17 +65,27 @@ pub fn request_archive(server: &Postgres, is_wanted: bool) -> Outcome<()> {
     restore_command::request_archive(server, is_wanted)
 }
 
-pub fn of_standby(server: &Postgres, control: &OperationControl) -> Outcome<Survey> {
-    with_warnings(server, control, |it| list(server, it))
+/// In all surveys, `id` is the one in the DCS.
+pub fn of_standby(
+    server: &Postgres,
+    id: Option<&ClusterId>,
+    control: &OperationControl,
+) -> Outcome<Survey> {
+    with_warnings(server, control, |it| list(server, it, id))
 }
 
 /// Reports what the primary would, while the cluster has none.
-pub fn without_primary(server: &Postgres, control: &OperationControl) -> Outcome<Survey> {
+pub fn without_primary(
+    server: &Postgres,
+    id: Option<&ClusterId>,
+    control: &OperationControl,
+) -> Outcome<Survey> {
     with_warnings(server, control, |repository| {
         if repository.catalog()?.is_none() {
             return stanza::require_new(server, repository).map(|()| Survey::default());
         }
         let contents = Contents::read(repository, &server.options.data_dir)?;
+        owner::verify(server, repository, &contents.catalog, id)?;
         summarize(
             &contents,
             &contents.archive.history(contents.archive.latest_timeline()),
@@ -111,10 +125,10 @@ fn with_warnings(
     }
 }
 
-fn list(server: &Postgres, repository: &Repository<'_>) -> Outcome<Survey> {
+fn list(server: &Postgres, repository: &Repository<'_>, id: Option<&ClusterId>) -> Outcome<Survey> {
     let catalog = repository.catalog()?;
     if let Some(catalog) = &catalog {
-        stanza::expect(server)?;
+        owner::verify(server, repository, catalog, id)?;
         // During a major upgrade, the stanza may describe the other version's timelines.
         if Some(catalog.major_version) == major_version(&server.options.data_dir) {
             server.note_used_timeline(repository.highest_timeline(catalog)?);
@@ -130,22 +144,34 @@ fn list(server: &Postgres, repository: &Repository<'_>) -> Outcome<Survey> {
 /// Creates the stanza if it is missing, and fills gaps in the archive from `pg_wal`.
 pub fn of_primary(
     server: &Postgres,
+    id: Option<&ClusterId>,
     timeline: Timeline,
     control: &OperationControl,
 ) -> Outcome<Survey> {
-    with_warnings(server, control, |it| maintain(server, it, timeline))
+    with_warnings(server, control, |it| maintain(server, it, id, timeline))
 }
 
-fn maintain(server: &Postgres, repository: &Repository<'_>, timeline: Timeline) -> Outcome<Survey> {
+fn maintain(
+    server: &Postgres,
+    repository: &Repository<'_>,
+    id: Option<&ClusterId>,
+    timeline: Timeline,
+) -> Outcome<Survey> {
     let dir = &server.options.data_dir;
-    if repository.catalog()?.is_none() {
-        stanza::create_if_new(server, repository)?;
-    }
-    stanza::expect(server)?;
+    let catalog = match repository.catalog()? {
+        Some(catalog) => catalog,
+        None => {
+            stanza::create_if_new(server, repository)?;
+            repository.catalog_of(None)?
+        }
+    };
+    owner::verify(server, repository, &catalog, id)?;
     let rows = timeline_files::history(dir, timeline);
     // Read before the listing, which must then have all earlier segments.
     let next = next_to_archive(server, timeline)?;
     let mut contents = Contents::read(repository, dir)?;
+    // Only now is the stanza known to be that of this system.
+    owner::claim_if_unowned(repository, &contents.catalog, id);
     // The timeline can be older than the stanza, and no recovery can follow it without its history.
     let archived = contents.archive.timelines.get(&timeline);
     let name = timeline.history_file();

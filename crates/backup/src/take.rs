@@ -1,9 +1,11 @@
 //! Takes a backup of the local primary.
 
 use super::expire::{self, Expiry};
+use super::owner;
 use pgherd_postgres::process::control::OperationControl;
 use pgherd_postgres::process::error::{OperationError, Outcome};
 use pgherd_postgres::repository::catalog::MEMBER;
+use pgherd_postgres::repository::claim::Claim;
 use pgherd_postgres::repository::results::RecordedFailure;
 use pgherd_postgres::repository::{Repository, repository_full};
 use pgherd_postgres::server::Postgres;
@@ -53,6 +55,7 @@ pub fn take(
 /// block incremental backup, and every dependent backup fails. One that copies whole files reads no
 /// map, and repairs the chain.
 fn copy_files(server: &Postgres, repository: &Repository<'_>, kind: BackupKind) -> Outcome<()> {
+    let claim = owner::claim_for_backup(server, repository)?;
     let run = |option: Option<&str>| {
         let mut command = repository.verbose_command("backup", "detail");
         repository.connect(&mut command, server)?;
@@ -63,6 +66,7 @@ fn copy_files(server: &Postgres, repository: &Repository<'_>, kind: BackupKind) 
         });
         command.arg("--no-expire-auto").args(option);
         command.arg(format!("--annotation={MEMBER}={}", server.options.name));
+        command.args(claim.as_ref().map(Claim::argument));
         let log = log_path(server);
         (repository.run_logged(command, "take the backup", &log, LONG_LIMIT)).map(drop)
     };

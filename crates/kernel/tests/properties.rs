@@ -227,6 +227,7 @@ fn cluster() -> impl Strategy<Value = Cluster> {
                 failover,
                 sync,
             )| Cluster {
+                id: None,
                 terminating: Default::default(),
                 pods: None,
                 lock_end: None,

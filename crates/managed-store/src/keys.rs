@@ -12,13 +12,14 @@ use std::time::Duration;
 
 /// Without `initialize`, a node with an empty disk would create a new database and become the
 /// leader.
-const RESTORED: [&str; 7] = [
+const RESTORED: [&str; 8] = [
     "initialize",
     "config",
     "config_history",
     "history",
     "timeline",
     "site_role",
+    "cluster_id",
     MemberRecords::KEY,
 ];
 /// Copied only for the names in it. An outdated `sync` key could make a lagging standby look safe.

@@ -12,9 +12,9 @@
 //! 1. The founder announces the generation, and every agent that sees it leaves the old store.
 //! 2. The founder waits one `ttl` after the last responding agent has left.
 //! 3. It starts etcd and, from its copy of the keys, writes `initialize`, `config`,
-//!    `config_history`, `member_records`, `site_role`, `history` and `timeline`, but neither
-//!    `leader` nor `sync`. The `status` key lists the databases, which makes the first election
-//!    wait for their positions, as after a restore of the DCS
+//!    `config_history`, `member_records`, `site_role`, `cluster_id`, `history` and `timeline`, but
+//!    neither `leader` nor `sync`. The `status` key lists the databases, which makes the first
+//!    election wait for their positions, as after a restore of the DCS
 //!    (`crates/kernel/src/election/after_rollback.rs`). Short-lived member keys provide their
 //!    addresses.
 //! 4. It passes the commit point and announces the store.

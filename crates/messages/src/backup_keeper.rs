@@ -24,4 +24,6 @@ pub enum RequestBackup {
     Expire,
     /// Creates the stanza although it has existed before.
     CreateRepository,
+    /// Makes this cluster the owner of the stanza.
+    TakeOver,
 }

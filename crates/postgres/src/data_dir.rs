@@ -11,12 +11,14 @@
 //! - What outlives a replacement: `own_files`, `replaced_data`.
 //! - Failed and interrupted operations: `operation_marker`, `rewind_marker`, `attempt`,
 //!   `interrupted`, `leftovers`.
+//! - `cluster_id` tells a copy from its source.
 //! - `duplicate_marker` keeps a member with a duplicate timeline ID stopped.
 //! - `table_changes` finds the tables that need an analysis.
 //! - `removal` is the only module that deletes database files.
 //! - `wal` reads and preserves the files in `pg_wal`.
 
 pub(crate) mod attempt;
+pub mod cluster_id;
 pub(crate) mod contents;
 pub mod copy_layout;
 pub(crate) mod duplicate_marker;

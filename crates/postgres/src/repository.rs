@@ -1,6 +1,7 @@
 //! Runs pgBackRest for one repository, and interprets its contents.
 //!
 //! - `catalog` is the list of backups, and `archive` the index of the archived WAL.
+//! - `claim` names the cluster that owns the stanza.
 //! - `output` parses the messages of a command, and `version` checks the installed binary.
 //! - `records` reads commits from the archive, and `skeleton` the control file from a backup.
 //! - `resolve` turns an operator's target into a backup, a timeline and a WAL position.
@@ -9,6 +10,7 @@
 
 pub mod archive;
 pub mod catalog;
+pub mod claim;
 pub mod copy_plan;
 pub(crate) mod output;
 mod push_lock;
@@ -137,6 +139,18 @@ impl<'a> Repository<'a> {
     pub fn in_background(mut self) -> Self {
         self.is_background = true;
         self
+    }
+
+    /// Must precede every write into an existing stanza.
+    pub fn require_ownership(&self) -> Outcome<()> {
+        match files::exists(&self.postgres.repository_block_file())? {
+            true => bail!(
+                "the repository {} is not known to belong to this cluster",
+                self.options.location,
+                hint = "see pgherd backup list"
+            ),
+            false => Ok(()),
+        }
     }
 
     /// Known only for a directory.
@@ -269,6 +283,7 @@ impl<'a> Repository<'a> {
 
     /// Archives a file. This needs no data directory, and the limit of the queue does not drop it.
     pub fn push(&self, file: &Path) -> Outcome<()> {
+        self.require_ownership()?;
         let _lock = PushLock::acquire(self, file)?;
         let mut command = self.command("archive-push");
         command

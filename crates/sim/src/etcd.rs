@@ -431,6 +431,7 @@ impl Etcd {
                 true
             }
             DcsWrite::Records(_)
+            | DcsWrite::ClusterId(_)
             | DcsWrite::Site(_)
             | DcsWrite::ConfigHistory { .. }
             | DcsWrite::Operation(_)
@@ -628,7 +629,7 @@ impl Etcd {
     ) -> bool {
         match write {
             DcsWrite::Records(records) => records.by_name == cluster.records.by_name,
-            DcsWrite::Site(_) | DcsWrite::ConfigHistory { .. } => false,
+            DcsWrite::ClusterId(_) | DcsWrite::Site(_) | DcsWrite::ConfigHistory { .. } => false,
             DcsWrite::Operation(operation) => key::shows(cluster, operation),
             DcsWrite::ChangeSystem(change) => key::shows(cluster, &change.operation),
             DcsWrite::ClaimInitialize => {

@@ -159,6 +159,8 @@ pub struct Cluster {
     pub operation_revision: Option<Revision>,
     /// `member_records`, a pgherd extension.
     pub records: MemberRecords,
+    /// `cluster_id`, a pgherd extension.
+    pub id: Option<crate::ClusterId>,
     /// `site_role`, a pgherd extension.
     pub site: SiteRecord,
     /// On Kubernetes, the members whose Pods are being deleted.

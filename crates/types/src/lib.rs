@@ -4,7 +4,7 @@
 //! - Basic values: `instant`, `lsn`, `timeline`, `host_port`, `error`, `suggestion`,
 //!   `progress_timer`, `backoff`.
 //! - The DCS: `cluster`, `settings`, `lease`, `observed_lease`, `revision`, `writes`, `store`,
-//!   `dcs_survey`.
+//!   `dcs_survey`, `cluster_id`.
 //! - Members: `member`, `member_name`, `kept_name`, `role`, `tags`, `site`, `member_record`,
 //!   `known_cluster`.
 //! - What a member publishes: `node_status`, `condition`, `counts`, `lag`, `progress`,
@@ -24,6 +24,7 @@ pub mod backup;
 pub mod callback;
 mod checkpoint;
 pub mod cluster;
+mod cluster_id;
 pub mod cluster_operation;
 pub mod condition;
 mod counts;
@@ -86,6 +87,7 @@ pub use backup::{BackupKind, BackupReport, LatestBackup};
 pub use callback::CallbackAction;
 pub use checkpoint::CheckpointProgress;
 pub use cluster::{Cluster, ConfigKey, Initialize, LeaderKey, LockEnd, StatusKey, StoreRecovery};
+pub use cluster_id::ClusterId;
 pub use cluster_operation::{
     ClusterOperation, Ending, Keep, Lineage, Machines, MemberProgress, MembersWork, OperationKind,
     OperationRequest, OperationState, OperationTask, Plan, Planned, Revert, Stage, TaskEnd,

@@ -2,8 +2,8 @@
 
 use crate::site_record::SiteRecord;
 use crate::{
-    ClusterOperation, Error, FailoverKey, FailoverSummary, HistoryRow, LeaderKey, Lsn, MemberDoc,
-    MemberName, MemberRecords, Revision, StatusKey, SyncNames, SystemId, Timeline,
+    ClusterId, ClusterOperation, Error, FailoverKey, FailoverSummary, HistoryRow, LeaderKey, Lsn,
+    MemberDoc, MemberName, MemberRecords, Revision, StatusKey, SyncNames, SystemId, Timeline,
 };
 use std::collections::BTreeMap;
 
@@ -65,6 +65,8 @@ pub enum DcsWrite {
     Operation(Box<ClusterOperation>),
     /// Write `member_records`, if the key is still at the revision in the value.
     Records(MemberRecords),
+    /// Create `cluster_id`, if the key is absent.
+    ClusterId(ClusterId),
     /// Write `site_role`, if the key is still at the revision in the value.
     Site(Box<SiteRecord>),
     /// Write this JSON text to `config_history`, if the key is still at this revision.
@@ -96,6 +98,7 @@ impl DcsWrite {
             Self::Failsafe(_) => "failsafe",
             Self::ConfigHistory { .. } => "config_history",
             Self::Records(_) => MemberRecords::KEY,
+            Self::ClusterId(_) => ClusterId::KEY,
             Self::Site(_) => SiteRecord::KEY,
             Self::Operation(_) | Self::ChangeSystem(_) => "operation",
         }

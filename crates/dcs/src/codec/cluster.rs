@@ -5,7 +5,7 @@ use super::{Complaint, Faults, failovers, manual, scalars};
 use crate::Layout;
 use pgherd_types::site_record::SiteRecord;
 use pgherd_types::{
-    ChangeIndex, Cluster, ConfigKey, Error, LeaderKey, LeaseId, Lsn, Member, MemberName,
+    ChangeIndex, Cluster, ClusterId, ConfigKey, Error, LeaderKey, LeaseId, Lsn, Member, MemberName,
     MemberRecords, Revision, TimelineCause, TimelineOrigin,
 };
 
@@ -87,6 +87,7 @@ pub fn cluster(layout: &Layout, revision: i64, keys: &[KeyValue]) -> (Cluster, V
                 cluster.operation_revision = Some(revision);
             }
             b"member_records" => cluster.records = records(kv, &mut faults),
+            b"cluster_id" => cluster.id = cluster_id(kv, &mut faults),
             b"site_role" => cluster.site = site(kv, &mut faults),
             b"failsafe" => cluster.failsafe = manual::failsafe(&kv.value, &mut faults),
             other => {
@@ -133,7 +134,7 @@ fn legacy_recovery(cluster: &Cluster) -> Option<TimelineOrigin> {
 pub(crate) fn is_known_key(name: &str) -> bool {
     const NAMES: &str = "initialize leader status optime/leader history failover_history timeline \
                          config failover sync operation failsafe member_records site_role \
-                         config_history";
+                         config_history cluster_id";
     NAMES.split(' ').any(|it| it == name) || name_in_member_key(name.as_bytes()).is_some()
 }
 
@@ -186,6 +187,15 @@ fn records(kv: &KeyValue, faults: &mut Faults) -> MemberRecords {
         by_name: parsed.unwrap_or_default(),
         revision: Some(Revision::new(kv.mod_revision)),
     }
+}
+
+fn cluster_id(kv: &KeyValue, faults: &mut Faults) -> Option<ClusterId> {
+    let parsed = serde_json::from_slice(&kv.value).ok();
+    let valid = parsed.filter(ClusterId::is_valid);
+    if valid.is_none() {
+        faults.add("not the ID of a cluster: ignored");
+    }
+    valid
 }
 
 fn site(kv: &KeyValue, faults: &mut Faults) -> SiteRecord {

@@ -120,6 +120,10 @@ pub fn operators_value(write: &DcsWrite) -> DcsResult<(Vec<u8>, RevisionGuard)> 
             serde_json::to_vec(records).unwrap_or_default(),
             RevisionGuard::At(records.revision),
         )),
+        DcsWrite::ClusterId(id) => Ok((
+            serde_json::to_vec(id).unwrap_or_default(),
+            RevisionGuard::At(None),
+        )),
         DcsWrite::Site(record) => Ok((
             serde_json::to_vec(record).unwrap_or_default(),
             RevisionGuard::At(record.revision),

@@ -121,6 +121,7 @@ impl<S: KeyStore> Writer<'_, S> {
             | DcsWrite::SetFailover { .. }
             | DcsWrite::Operation(_)
             | DcsWrite::Records(_)
+            | DcsWrite::ClusterId(_)
             | DcsWrite::Site(_)
             | DcsWrite::ConfigHistory { .. }
             | DcsWrite::ClearFailover { .. } => self.operators_write(&write, deadline).await,

@@ -50,6 +50,7 @@ impl Etcd2 {
             | DcsWrite::SetFailover { .. }
             | DcsWrite::Operation(_)
             | DcsWrite::Records(_)
+            | DcsWrite::ClusterId(_)
             | DcsWrite::Site(_)
             | DcsWrite::ConfigHistory { .. }
             | DcsWrite::ClearFailover { .. } => {
@@ -91,6 +92,7 @@ impl Etcd2 {
             | DcsWrite::SetFailover { .. }
             | DcsWrite::Operation(_)
             | DcsWrite::Records(_)
+            | DcsWrite::ClusterId(_)
             | DcsWrite::Site(_)
             | DcsWrite::ConfigHistory { .. }
             | DcsWrite::ClearFailover { .. } => self.operators_write(&write, deadline).await,

@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 pub(super) type Patch = Map<String, Value>;
 
 /// The keys that are stored verbatim: the key, its object and its annotation.
-const VERBATIM: [(&str, Id, &str); 11] = [
+const VERBATIM: [(&str, Id, &str); 12] = [
     ("leader", Id::Leader, record::LEADER),
     ("failsafe", Id::Leader, "failsafe"),
     ("timeline", Id::Leader, "pgherdTimeline"),
@@ -21,6 +21,7 @@ const VERBATIM: [(&str, Id, &str); 11] = [
     ("history", Id::Config, "history"),
     ("operation", Id::Config, "pgherdOperation"),
     ("config_history", Id::Config, "pgherdConfigHistory"),
+    ("cluster_id", Id::Config, "pgherdClusterId"),
     ("site_role", Id::Config, "pgherdSiteRole"),
     ("member_records", Id::Config, "pgherdRecords"),
 ];

@@ -4,6 +4,7 @@
 //! inspection.
 
 use crate::config_files::{self, Recovery, passfile};
+use crate::data_dir::cluster_id;
 use crate::data_dir::copy_layout::CopyLayout;
 use crate::data_dir::replaced_data::keep_failed;
 use crate::data_dir::staging::{install, require_replaceable};
@@ -68,6 +69,9 @@ async fn create(server: &Postgres, staging: &Path, control: &OperationControl) -
         (None, Some(tool)) => custom_bootstrap::run(server, tool, staging, control)?,
         (None, None) => by_initdb(server, staging, control)?,
     };
+    if options.from_backup.is_some() || options.bootstrap_tool.is_some() {
+        cluster_id::store(server, staging, &cluster_id::draw(true)?)?;
+    }
     // After a major upgrade, a restored backup has another version than `bin_dir`.
     let _binaries = major_version(staging).map(|it| server.options.clone_version(it));
     config_files::write_at(server, staging, &server.config(), Recovery::Primary)?;

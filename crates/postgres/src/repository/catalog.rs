@@ -1,6 +1,7 @@
 //! The backups of a stanza, from `pgbackrest info`.
 
 use super::Repository;
+use super::claim::{ANNOTATION, Claim};
 use crate::data_dir::wal::wal_files::number_in;
 use crate::process::error::Outcome;
 use pgherd_types::{BackupKind, Lsn, SystemId, Timeline, WallTime, bail, err};
@@ -55,6 +56,7 @@ pub struct Catalog {
     pub earlier_backups: Vec<Backup>,
     /// The size of a WAL segment, derived from the backups' positions and file names.
     pub segment_bytes: u64,
+    pub owner: Option<Claim>,
 }
 
 impl Catalog {
@@ -111,7 +113,7 @@ struct BackupInfo {
     details: Details,
 }
 
-/// What `info` reports only for a single backup.
+/// What `info` reports only for a single backup, apart from the annotations.
 #[derive(Deserialize)]
 pub struct Details {
     tablespace: Option<Vec<Tablespace>>,
@@ -182,6 +184,10 @@ impl BackupInfo {
         })
     }
 
+    fn claim(&self) -> Option<Claim> {
+        Claim::parse(self.details.annotation.get(ANNOTATION)?)
+    }
+
     fn has_segment_size(&self, bytes: u64) -> bool {
         let start = self.backup().zip(self.archive.start.as_ref());
         start.is_none_or(|(it, name)| number_in(name, bytes) == Some(it.start_lsn.0 / bytes))
@@ -218,6 +224,7 @@ impl Repository<'_> {
             backups: own.into_iter().filter_map(BackupInfo::backup).collect(),
             earlier_backups: earlier.into_iter().filter_map(BackupInfo::backup).collect(),
             segment_bytes: segment_bytes.unwrap_or(DEFAULT_SEGMENT_BYTES),
+            owner: stanza.backup.iter().filter_map(BackupInfo::claim).max(),
         }))
     }
 

@@ -34,13 +34,14 @@ const UPGRADE_LOGS: &str = "pg_upgrade_output.d";
 /// The probe of the disk checks.
 const PROBE: &str = "pgsql_tmp.pgherd";
 const RESERVE: &str = pgherd_disks::RESERVE_IN_DATA_DIR;
-const RUNTIME: [&str; 21] = [
+const RUNTIME: [&str; 22] = [
     // An interrupted restore of pgBackRest leaves these two.
     "backup.manifest",
     "backup.manifest.pgbackrest.tmp",
     "backup_label",
     "backup_label.old",
     "backup_manifest",
+    CLUSTER_ID,
     "current_logfiles",
     DUPLICATE_MARKER,
     "lost+found",
@@ -82,6 +83,8 @@ const SUFFIX_DIGITS_MAX: usize = 7;
 const WAL_CACHES: [&str; 4] = [".wal-e", ".wal-g", "pbk_prefetch", "walg_data"];
 const TEMPORARY_PREFIX: &str = "pgsql_tmp";
 
+/// See `data_dir/cluster_id.rs`.
+pub(crate) const CLUSTER_ID: &str = "pgherd.cluster_id";
 /// See `data_dir/duplicate_marker.rs`.
 pub(crate) const DUPLICATE_MARKER: &str = "pgherd.duplicate_timeline";
 /// Describes the last major upgrade of the cluster (`upgrade/archive.rs`).

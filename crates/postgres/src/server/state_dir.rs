@@ -66,7 +66,7 @@ pub fn locate(data_dir: &Path, configured: Option<&Path>) -> PathBuf {
 }
 
 /// Creates the missing parent directories of a path. They belong to the server's user.
-pub(crate) fn make_parents(path: &Path, owner: Option<(u32, u32)>) -> Outcome<()> {
+pub fn make_parents(path: &Path, owner: Option<(u32, u32)>) -> Outcome<()> {
     let missing: Vec<&Path> = path
         .ancestors()
         .skip(1)

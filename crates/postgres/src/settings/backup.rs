@@ -247,17 +247,18 @@ impl RepositoryOptions {
 
     /// For a recovery that has no other source of WAL.
     pub(crate) fn restore_command(&self, work: &Path, data_dir: &Path) -> String {
-        let saved = work
-            .join(UNARCHIVED)
-            .display()
-            .to_string()
-            .replace('%', "%%");
         format!(
             "cp {}/%f \"%p\" 2>/dev/null || {} --no-archive-async archive-get %f \"%p\"",
-            shlex::try_quote(&saved).unwrap_or_default(),
+            shell_path(&work.join(UNARCHIVED)),
             self.shell_command(work, data_dir)
         )
     }
+}
+
+/// A path in a command of PostgreSQL's configuration.
+fn shell_path(path: &Path) -> String {
+    let text = path.display().to_string().replace('%', "%%");
+    shlex::try_quote(&text).unwrap_or_default().into_owned()
 }
 
 impl PostgresOptions {
@@ -271,10 +272,18 @@ impl PostgresOptions {
         self.backup_dir().join("known_stanza")
     }
 
+    /// While this file exists, nothing is written into the repository, which may be another cluster's.
+    pub fn repository_block_file(&self) -> PathBuf {
+        self.backup_dir().join("not_owner")
+    }
+
     /// `None` without a `backup` section.
     pub fn own_archive_command(&self) -> Option<String> {
         let command = (self.backup.as_ref()?).shell_command(&self.backup_dir(), &self.data_dir);
-        Some(format!("{command} archive-push \"%p\""))
+        let block = shell_path(&self.repository_block_file());
+        Some(format!(
+            "test ! -e {block} && {command} archive-push \"%p\""
+        ))
     }
 
     /// For a standby. PostgreSQL would shut down at an exit code above 125.

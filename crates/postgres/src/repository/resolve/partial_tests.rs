@@ -55,6 +55,7 @@ fn the_index_has_the_longer_copy() {
                     backups: Default::default(),
                     earlier_backups: Default::default(),
                     segment_bytes: Default::default(),
+                    owner: None,
                 },
                 archive: Archive::new(WalFiles {
                     dir,

@@ -1,0 +1,79 @@
+//! Keeps the cluster's ID in the DCS and in the data directory. The DCS takes precedence, because a
+//! restore or a major upgrade replaces the data directory.
+//!
+//! Only a cluster with backups needs an ID, and a standby cluster must replace that of its source.
+
+use super::Access;
+use pgherd_postgres::data_dir::cluster_id;
+use pgherd_postgres::{Outcome, Postgres};
+use pgherd_process::task::spawn_blocking;
+use pgherd_types::{ClusterId, DcsError, DcsWrite, Error, Initialize, Result, err};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
+pub(super) async fn watch(access: Rc<Access>, server: Arc<Postgres>) {
+    // What the data directory is known to have. Only that of a stopped server is replaced.
+    let mut stored = None;
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let status = access.status.load_full();
+        let Some(cluster) = status.cluster().filter(|_| status.running().is_some()) else {
+            stored = None;
+            continue;
+        };
+        if cluster.initialize.is_none()
+            || cluster.initialize != status.system_id.map(Initialize::Done)
+        {
+            continue;
+        }
+        let is_standby_cluster = status.settings.standby_cluster.is_some();
+        let needs_id = server.options().backup.is_some() || is_standby_cluster;
+        let result = match cluster.id.clone() {
+            Some(id) if stored.as_ref() == Some(&id) => continue,
+            Some(id) => {
+                let result = store(&server, move |_| Ok(id)).await;
+                result.map(|id| stored = Some(id))
+            }
+            None if needs_id && status.leader_until.is_some() => {
+                publish(&access, &server, is_standby_cluster).await
+            }
+            None => continue,
+        };
+        if let Err(cause) = result {
+            log::warn!("could not record the ID of the cluster: {cause}; retrying");
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
+
+async fn publish(access: &Access, server: &Arc<Postgres>, is_standby_cluster: bool) -> Result<()> {
+    let id = store(server, move |found| match found {
+        Some(id) if !is_standby_cluster => Ok(id),
+        _ => cluster_id::draw(is_standby_cluster),
+    });
+    match access.write(DcsWrite::ClusterId(id.await?)).await {
+        Ok(()) | Err(DcsError::Conflict) => Ok(()),
+        Err(cause) => Err(err!("{cause}")),
+    }
+}
+
+/// `select` gets the ID in the data directory, and returns the one to store there.
+async fn store(
+    server: &Arc<Postgres>,
+    select: impl FnOnce(Option<ClusterId>) -> Outcome<ClusterId> + Send + 'static,
+) -> Result<ClusterId> {
+    let server = server.clone();
+    let stored = spawn_blocking(move || {
+        let dir = &server.options().data_dir;
+        let id = select(cluster_id::read(dir)?)?;
+        cluster_id::store(&server, dir, &id).map(|()| id)
+    });
+    stored
+        .await
+        .map_err(|cause| err!("{cause}"))?
+        .map_err(Error::from)
+}
