@@ -235,6 +235,8 @@ def test_a_copy_does_not_run_the_jobs_of_its_source(scratch_dir: Path, pgherd: P
     with BackupCluster(make_directory(scratch_dir / "source"), pgherd, ASYNCHRONOUS, 1) as source:
         primary = source.bootstrap()
         primary.query("ALTER SYSTEM SET shared_preload_libraries = pg_cron, pg_stat_statements")
+        source.run("restart", source.scope, "--force")
+        source.wait_settled(OLD).query("CREATE EXTENSION pg_cron")
         source.run("backup")
         primary.kill()
     shutil.rmtree(primary.tablespace)
@@ -246,6 +248,7 @@ def test_a_copy_does_not_run_the_jobs_of_its_source(scratch_dir: Path, pgherd: P
         node = copy.wait_settled(OLD)
         assert node.scalar("SHOW shared_preload_libraries") == "pg_stat_statements"
         assert "pg_cron" in node.log()
+        assert "pg_cron cannot be used" not in " ".join(copy.cli("doctor").stdout.split())
 
 
 def init(home: Path, pgherd: Product, *options: object, **variables: str) -> tuple[str, Config]:

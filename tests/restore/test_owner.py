@@ -100,7 +100,14 @@ def test_a_repository_without_a_claim_goes_to_the_cluster_that_has_used_it(sites
     assert former and former.isdisjoint(claimed.values())
     production.stop_member(node)
     remove_claims(production)
-    share_repository(production, copy)
+    (stranger,) = copy.nodes
+    copy.stop_member(stranger)
+    # A new member records the stanza as known as soon as its leader has backups anywhere.
+    shutil.copy(f"{node.data_dir}.pgherd/backup/known_stanza", f"{stranger.data_dir}.pgherd/backup")
+    copy.backup = production.backup
+    stranger.write_config()
+    stranger.start()
+    copy.wait_settled(OLD)
     assert REFUSAL in copy.run("backup", exit_code=1)
 
 

@@ -51,9 +51,11 @@ pub(super) async fn watch(access: Rc<Access>, server: Arc<Postgres>) {
 }
 
 async fn publish(access: &Access, server: &Arc<Postgres>, is_standby_cluster: bool) -> Result<()> {
+    let known_stanza = server.options().known_stanza_file();
     let id = store(server, move |found| match found {
         Some(id) if !is_standby_cluster => Ok(id),
-        _ => cluster_id::draw(is_standby_cluster),
+        // A demoted cluster may have backups from before it had an ID.
+        _ => cluster_id::draw(is_standby_cluster && !known_stanza.exists()),
     });
     match access.write(DcsWrite::ClusterId(id.await?)).await {
         Ok(()) | Err(DcsError::Conflict) => Ok(()),

@@ -48,11 +48,7 @@ pub(super) fn verify(
             bail!("this cluster has no ID yet, so the owner of {location} is unknown")
         }
         // The backups of a stanza without a claim predate the IDs, or were taken without pgherd.
-        (None, own) => {
-            !own.is_some_and(|it| it.is_copy)
-                || catalog.full_backups().next().is_none()
-                || stanza::is_expected(server)?
-        }
+        (None, own) => !own.is_some_and(|it| it.is_copy) || catalog.full_backups().next().is_none(),
     };
     if !is_own {
         block(server)?;

@@ -26,7 +26,7 @@ pub fn check_backup(
     {
         return error(&err!(
             "has the repository of bootstrap.from_backup, but a copy must not write into that of its source",
-            hint = "use another directory or path"
+            hint = "use another directory or path; if this cluster exists and replaces its source, remove bootstrap.from_backup"
         ));
     }
     if matches!(&backup.location, Location::Directory(dir) if dir.starts_with(&postgresql.data_dir))

@@ -41,7 +41,7 @@ pub(crate) fn remove_outward(server: &Postgres, dir: &Path, file: &Path) -> Outc
                     "{} was removed from the preloaded libraries in {}, because it would act on behalf of the source cluster",
                     removed,
                     file.display(),
-                    hint = "if this cluster replaces the source, preload it again"
+                    hint = "if this cluster replaces the source, add it to that file again"
                 );
                 kept.extend(replacement.bytes());
             }

@@ -53,8 +53,8 @@ async fn correct(server: Arc<Postgres>, due: Vec<(String, String)>) {
     for (database, statement) in due {
         match execute(&server, &database, &statement).await {
             Ok(()) => log::info!(
-                "ran {statement} in database {database:?}, so that a failover loses none of its \
-                 rows; synchronous_subscriptions: false disables this"
+                "ran {statement} in database {database:?}, so that it waits for the \
+                 synchronous standbys; synchronous_subscriptions: false disables this"
             ),
             Err(cause) => {
                 has_failed = true;

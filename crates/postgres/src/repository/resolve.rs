@@ -237,7 +237,7 @@ impl<'a> Contents<'a> {
                 return Err(refused(err!(
                     "the archive has two branches: timeline {timeline} is the later one, but timeline {rival} continued after it, with a commit at {}",
                     time_text(WallTime(at / 1000)),
-                    hint = "add --timeline {rival} if the cluster continued there, or else --timeline {timeline}; a switchover of the running cluster ends this ambiguity"
+                    hint = "add --timeline {rival} if the cluster continued there, or else --timeline {timeline}; a switchover ends this ambiguity, but only five minutes after timeline {timeline} began"
                 )));
             }
         }

@@ -1,5 +1,7 @@
 //! Tests in a new session what one database needs from the host. Only catalogs are read.
 
+use crate::config_files::preloaded;
+use crate::data_dir::cluster_id;
 use crate::server::session::{STATEMENT_TIMEOUT, Session};
 use crate::settings::options::PostgresOptions;
 use parking_lot::Mutex;
@@ -91,6 +93,7 @@ pub(super) async fn scan(
             }
             let defect = match test(&session, &need, &row).await {
                 Ok(defect) => defect,
+                Err(cause) if is_disabled_in_copy(options, &need, &cause) => None,
                 Err(cause) if is_defect(&need[0], &cause) => Some(unusable(&need, cause)),
                 // A thesaurus rejects a single word after it has read its file.
                 Err(cause) if need[0] == "dictionary" && is_defect("library", &cause) => None,
@@ -147,6 +150,18 @@ fn unusable([kind, name, _]: &Need, cause: SqlError) -> Defect {
             hint = "{INSTALL_HINT}"
         ),
     }
+}
+
+/// Such a library is installed, but refuses to load because a copy does not preload it.
+fn is_disabled_in_copy(
+    options: &PostgresOptions,
+    [kind, name, _]: &Need,
+    error: &SqlError,
+) -> bool {
+    kind == "library"
+        && preloaded::acts_on_other_systems(name)
+        && matches!(error, SqlError::Server { code, .. } if ["XX000", "55000"].contains(&code.as_str()))
+        && cluster_id::read(&options.data_dir).is_ok_and(|id| id.is_some_and(|it| it.is_copy))
 }
 
 /// Timeouts, recovery conflicts, access rules and dropped databases say nothing about the host.
