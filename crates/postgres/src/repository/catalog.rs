@@ -245,6 +245,18 @@ impl Repository<'_> {
         }
     }
 
+    /// Makes this cluster the owner. A stanza without backups has none until its first one.
+    pub fn claim(&self, catalog: &Catalog, cluster: &str) -> Outcome<()> {
+        let Some(latest) = catalog.backups.last().or(catalog.earlier_backups.last()) else {
+            return Ok(());
+        };
+        let mut command = self.command("annotate");
+        command.args(["--repo=1", &format!("--set={}", latest.label)]);
+        command.arg(Claim::new(cluster, catalog.owner.as_ref()).argument());
+        self.run(command, "record the owner of the stanza")
+            .map(drop)
+    }
+
     /// The tablespaces in a backup. Fails if the backup no longer exists.
     pub fn tablespaces(&self, label: &str) -> Outcome<Vec<Tablespace>> {
         Ok(self.details(label)?.tablespace.unwrap_or_default())

@@ -1,10 +1,6 @@
 //! The record of the cluster that owns a stanza: an annotation of its backups, of which the highest
 //! applies. Every new backup repeats it, so it outlasts their expiry.
 
-use super::Repository;
-use super::catalog::Catalog;
-use crate::process::error::Outcome;
-
 pub(super) const ANNOTATION: &str = "pgherd_owner";
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -37,19 +33,5 @@ impl Claim {
             "--annotation={ANNOTATION}={}-{}",
             self.generation, self.cluster
         )
-    }
-}
-
-impl Repository<'_> {
-    /// Makes this cluster the owner. A stanza without backups has none until its first one.
-    pub fn claim(&self, catalog: &Catalog, cluster: &str) -> Outcome<()> {
-        let Some(latest) = catalog.backups.last().or(catalog.earlier_backups.last()) else {
-            return Ok(());
-        };
-        let mut command = self.command("annotate");
-        command.args(["--repo=1", &format!("--set={}", latest.label)]);
-        command.arg(Claim::new(cluster, catalog.owner.as_ref()).argument());
-        self.run(command, "record the owner of the stanza")
-            .map(drop)
     }
 }
