@@ -5,8 +5,8 @@ use crate::conditions::node::STANDBY_NAME_SHARED;
 use pgherd_log_once::{Change, LogOnce};
 use pgherd_types::sync::PLACEHOLDER;
 use pgherd_types::{
-    DcsWrite, Error, LocalCommits, MemberName, PostgresState, SyncMode, SyncName, SyncNames,
-    SyncWrite, log_warning,
+    DcsWrite, Error, LocalCommits, MemberName, PostgresState, RunningServer, SyncMode, SyncName,
+    SyncNames, SyncWrite, WalSender, log_warning,
 };
 use std::collections::BTreeMap;
 
@@ -19,14 +19,21 @@ pub(super) struct SyncLog {
     local_commits: Vec<LocalCommits>,
 }
 
+/// A new cluster has no standby at first, and one that is about to restart keeps confirming commits
+/// until it is replaced. Neither is a problem until a commit waits.
+fn is_harmless(running: &RunningServer) -> bool {
+    let confirms = |it: &WalSender| ["sync", "quorum"].contains(&it.sync_state.as_str());
+    running.sync.waiting.is_empty()
+        && (running.sync.names.contains(PLACEHOLDER) || running.walsenders.iter().any(confirms))
+}
+
 impl SyncLog {
-    /// Logs once when commits begin to wait. A new cluster has no standby at first, which is no
-    /// problem until a client commits.
+    /// Logs once when commits begin to wait.
     pub fn commits_wait(&mut self, wait: bool, postgres: Option<&PostgresState>) {
         if !wait {
             self.commits_wait.resolve();
         } else if let Some(running) = postgres.and_then(PostgresState::running)
-            && !(running.sync.waiting.is_empty() && running.sync.names.contains(PLACEHOLDER))
+            && !is_harmless(running)
             && self.commits_wait.is_first()
         {
             let names = &running.sync.names;
