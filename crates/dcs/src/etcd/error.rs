@@ -90,6 +90,9 @@ impl EtcdError {
         const PERMISSION_DENIED: u64 = 7;
         self.code == PERMISSION_DENIED
     }
+    pub fn is_not_leader(&self) -> bool {
+        self.message.contains("etcdserver: not leader")
+    }
     pub fn auth_is_off(&self) -> bool {
         self.message.contains("authentication is not enabled")
     }

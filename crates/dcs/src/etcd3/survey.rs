@@ -207,6 +207,11 @@ impl Etcd3 {
                 return None;
             }
             if let Err(Failure::Refused(e)) = result {
+                if e.is_not_leader() {
+                    // The leadership has moved since the survey.
+                    MOVE.report(self, None);
+                    return None;
+                }
                 let text = err!(
                     "could not move etcd's leadership from {} to {}: {}",
                     leader.name,
