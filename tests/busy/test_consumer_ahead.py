@@ -86,8 +86,8 @@ def can_wait(primary: Node) -> bool:
     return primary.scalar("SELECT current_setting('server_version_num')::int >= 170000")
 
 
-def bootstrap(cluster: BusyCluster, subscriber: Subscriber, **dynamic: object) -> Node:
-    primary = cluster.bootstrap(manage_synchronized_standby_slots=True, postgresql={"parameters": {"wal_level": "logical"}}, **dynamic)
+def bootstrap(cluster: BusyCluster, subscriber: Subscriber, waits: bool = True, **dynamic: object) -> Node:
+    primary = cluster.bootstrap(manage_synchronized_standby_slots=waits, postgresql={"parameters": {"wal_level": "logical"}}, **dynamic)
     # A sequence could repeat the ids of lost rows.
     primary.query("CREATE TABLE orders (id uuid DEFAULT gen_random_uuid()); CREATE PUBLICATION feed FOR TABLE orders")
     subscriber.query("CREATE TABLE orders (id uuid)")
@@ -96,15 +96,10 @@ def bootstrap(cluster: BusyCluster, subscriber: Subscriber, **dynamic: object) -
     return primary
 
 
-def enable_failover(subscriber: Subscriber, primary: Node) -> None:
-    """Applies the remedy of `consumer_not_waiting`."""
-    (advice,) = wait_until("the slot is reported", lambda: conditions(primary, "consumer_not_waiting"))
-    assert "slot feed" in advice["cause"]
-    subscriber.disable()
-    wait_until("the slot is inactive", lambda: not primary.scalar("SELECT active FROM pg_replication_slots WHERE slot_name = 'feed'"))
-    subscriber.query("ALTER SUBSCRIPTION feed SET (failover = true)")
-    subscriber.follow(primary)
-    wait_until("the advice ends", lambda: not conditions(primary, "consumer_not_waiting"))
+def wait_for_failover_slot(primary: Node) -> None:
+    wait_until("the slot is a failover slot", lambda: primary.scalar("SELECT failover FROM pg_replication_slots WHERE slot_name = 'feed'"))
+    wait_until("the change is logged", lambda: "set failover = true on replication slot feed" in primary.log_file.read_text())
+    wait_until("the slot is not reported", lambda: not conditions(primary, "consumer_not_waiting"))
 
 
 def wait_for_copies(cluster: BusyCluster, primary: Node, is_native: bool = False) -> None:
@@ -142,8 +137,7 @@ def lose_primary_during_load(cluster: BusyCluster, subscriber: Subscriber, prima
 
 @variants("quorum", quorum_pg15=pytest.mark.smoke)
 def test_a_subscriber_that_was_ahead_is_reported_until_it_is_reinitialized(cluster, subscriber) -> None:
-    """On PostgreSQL 18 the subscription lacks `failover`, as it does by default."""
-    former = bootstrap(cluster, subscriber, **STRICT)
+    former = bootstrap(cluster, subscriber, waits=False, **STRICT)
     wait_for_copies(cluster, former)
     primary = lose_primary_during_load(cluster, subscriber, former, waits=False)
     subscriber.follow(primary)
@@ -176,7 +170,7 @@ def test_a_subscriber_that_was_ahead_is_reported_until_it_is_reinitialized(clust
 
 @variants("quorum")
 def test_a_subscriber_that_returns_late_is_reported_beyond_the_next_leader_change(cluster, subscriber) -> None:
-    former = bootstrap(cluster, subscriber, **STRICT)
+    former = bootstrap(cluster, subscriber, waits=False, **STRICT)
     wait_for_copies(cluster, former)
     primary = lose_primary_during_load(cluster, subscriber, former, waits=False)
     # The slot is never beyond the end of WAL.
@@ -203,7 +197,7 @@ def test_a_subscriber_that_returns_late_is_reported_beyond_the_next_leader_chang
 def test_a_subscriber_that_was_not_ahead_misses_no_row_and_is_not_reported(cluster, subscriber) -> None:
     former = bootstrap(cluster, subscriber, **STRICT)
     if can_wait(former):
-        enable_failover(subscriber, former)
+        wait_for_failover_slot(former)
         wait_for_copies(cluster, former, is_native=True)
         primary = lose_primary_during_load(cluster, subscriber, former, waits=True)
     else:
@@ -222,10 +216,22 @@ def test_a_subscriber_that_was_not_ahead_misses_no_row_and_is_not_reported(clust
     assert not is_recorded(primary)
 
 
+@pytest.mark.parametrize("cluster", [("quorum", 18)], ids=["quorum_pg18"], indirect=True)
+def test_a_subscriber_that_is_already_streaming_is_held_back_once_the_setting_is_on(cluster, subscriber) -> None:
+    former = bootstrap(cluster, subscriber, waits=False, **STRICT)
+    wait_for_copies(cluster, former)
+    cluster.run("edit-config", "-s", "manage_synchronized_standby_slots=true", "--force")
+    wait_for_failover_slot(former)
+    wait_for_copies(cluster, former, is_native=True)
+    primary = lose_primary_during_load(cluster, subscriber, former, waits=True)
+    subscriber.follow(primary)
+    subscriber.assert_complete(primary)
+
+
 @pytest.mark.parametrize("cluster", [("quorum", 18), ("witness", 18)], ids=["quorum_pg18", "witness_pg18"], indirect=True)
 def test_a_subscriber_does_not_wait_for_a_dead_stopped_or_disconnected_standby(cluster, subscriber) -> None:
     primary = bootstrap(cluster, subscriber, **SHORT_TTL)
-    enable_failover(subscriber, primary)
+    wait_for_failover_slot(primary)
     standby = cluster.others(primary)[0]
 
     def wait_until_listed() -> None:

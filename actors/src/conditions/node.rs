@@ -62,6 +62,7 @@ pgherd_conditions::conditions! {
         id: "consumer_not_waiting",
         severity: Advice,
         remedy: "disable the subscription, run ALTER SUBSCRIPTION name SET (failover = true), and enable it; for another consumer, use its failover option",
+        delay_s: 5,
     }
     /// Another client streams with the `application_name` of a member, which therefore cannot be a
     /// synchronous standby.

@@ -241,6 +241,10 @@ impl World {
                 });
                 self.trace.count("happened:logical slot created");
             }
+            // With native synchronization, the simulated consumer creates a failover slot.
+            SlotChange::EnableFailover { name } => {
+                self.fail(format!("slots: n{} alters the failover slot {name}", n + 1));
+            }
             SlotChange::Advance { name, to, .. } => {
                 let (Some(slot), end) = (number_of(name), data.wal_end) else {
                     return;

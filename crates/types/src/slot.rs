@@ -205,6 +205,8 @@ pub enum SlotChange {
         /// Have the server synchronize the slot to standbys (PostgreSQL 17 and later).
         failover: bool,
     },
+    /// Set `failover` on a logical slot (PostgreSQL 17 and later). Its consumer is disconnected.
+    EnableFailover { name: String },
     /// Advance the slot to this position, or as far as this server allows.
     Advance {
         name: String,
@@ -221,6 +223,7 @@ impl SlotChange {
             Self::Drop { name, .. }
             | Self::CreatePhysical { name }
             | Self::CreateLogical { name, .. }
+            | Self::EnableFailover { name }
             | Self::Advance { name, .. } => name,
         }
     }

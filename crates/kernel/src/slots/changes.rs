@@ -1,5 +1,6 @@
 //! Computes the changes that turn the existing slots into the desired slots.
 
+use super::consumer::gets_failover;
 use super::versions::{CAN_ADVANCE, NATIVE_FAILOVER, major_version};
 use super::wanted::{WantedSlot, WantedSlots};
 use crate::View;
@@ -40,9 +41,15 @@ pub(super) fn changes(
     for slot in &running.slots {
         let of_consumer = wants.of_consumers.get(&slot.name);
         match wants.slots.get(&slot.name) {
-            Some(_) if of_consumer.is_some() && !running.in_recovery => target
-                .release
-                .extend(slot.managed.then(|| slot.name.clone())),
+            Some(_) if of_consumer.is_some() && !running.in_recovery => {
+                target
+                    .release
+                    .extend(slot.managed.then(|| slot.name.clone()));
+                if gets_failover(view, cluster, running, slot) {
+                    let name = slot.name.clone();
+                    target.changes.push(SlotChange::EnableFailover { name });
+                }
+            }
             Some(_) if of_consumer.is_some() && (!led_by_another || awaits_list) => {}
             Some(_) if of_consumer.is_some_and(|it| it.failover) && !slot.failover => target
                 .changes

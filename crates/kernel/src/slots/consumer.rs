@@ -6,12 +6,13 @@
 //! primary adds them once another member is the leader.
 
 use super::chain::consumer_slots;
+use super::versions::{NATIVE_FAILOVER, major_version};
 use crate::View;
 use crate::cascade::upstream_chain;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
-use pgherd_types::{Cluster, ConsumerSlot, Decoding, Member, SeenSlot};
+use pgherd_types::{Cluster, ConsumerSlot, Decoding, Member, RunningServer, SeenSlot, SyncMode};
 
 /// A primary's own slots, or else the listed ones.
 pub(crate) fn current(view: &View, cluster: &Cluster) -> BTreeMap<String, ConsumerSlot> {
@@ -43,7 +44,8 @@ pub(crate) fn current(view: &View, cluster: &Cluster) -> BTreeMap<String, Consum
                 .is_idle(&slot.name, view.postgres.when()?);
         let described = ConsumerSlot {
             decoding: Decoding { database, plugin },
-            failover: slot.failover,
+            // Otherwise a standby could restart in order to copy a slot that is being changed.
+            failover: slot.failover || gets_failover(view, cluster, primary, slot),
             is_idle,
         };
         Some((slot.name.clone(), described))
@@ -54,6 +56,27 @@ pub(crate) fn current(view: &View, cluster: &Cluster) -> BTreeMap<String, Consum
         .filter(is_consumers)
         .filter_map(describe)
         .collect()
+}
+
+/// Whether the primary must set `failover` on this slot of a consumer. PostgreSQL holds back only the
+/// consumers of failover slots.
+///
+/// The standbys replace their copies after this change, and the new ones become safe only when the
+/// consumer advances. A slot that was listed without the option is therefore changed only while its
+/// consumer is connected.
+pub(super) fn gets_failover(
+    view: &View,
+    cluster: &Cluster,
+    primary: &RunningServer,
+    slot: &SeenSlot,
+) -> bool {
+    let settings = &view.settings;
+    let applies = major_version(primary) >= NATIVE_FAILOVER
+        && settings.slots.consumers_wait
+        && settings.sync_mode() != SyncMode::Off
+        && !settings.pause;
+    let listed = cluster.status.consumer_slots.get(&slot.name);
+    applies && !slot.failover && !slot.lost && (slot.active || listed.is_none_or(|it| it.failover))
 }
 
 /// For the member key: the listed slots that exist here. `None` if there are none to copy.
@@ -141,6 +164,18 @@ mod tests {
         let dropped = target(with_slot("other", false));
         assert!(dropped.changes.iter().all(|it| it.slot() != "cdc"));
         assert!(dropped.claim.is_empty());
+    }
+
+    #[test]
+    fn a_slot_that_is_about_to_get_failover_is_listed_with_it() {
+        let mut view = with_slot("cdc", false);
+        (view.settings.sync.mode, view.settings.slots.consumers_wait) = (SyncMode::On, true);
+        let mut state = pgherd_types::PostgresState::clone(view.postgres.get().unwrap());
+        if let pgherd_types::Server::Running(running) = &mut state.server {
+            running.server_version = 170_002;
+        }
+        view.postgres = crate::Seen::At(state.into(), view.began);
+        assert!(current(&view, view.cluster.get().unwrap())["cdc"].failover);
     }
 
     #[test]

@@ -22,17 +22,24 @@ struct State {
 
 #[derive(Debug)]
 struct Failure {
-    is_creation: bool,
+    change: SlotChange,
     is_permanent: bool,
     at: Instant,
 }
 
 impl Failure {
     fn applies(&self, name: &str, running: &RunningServer, settings: &Settings) -> bool {
+        let is_creation = matches!(
+            self.change,
+            SlotChange::CreatePhysical { .. } | SlotChange::CreateLogical { .. }
+        );
         let is_needed = match running.slots.iter().find(|slot| slot.name == name) {
-            None => self.is_creation,
+            None => is_creation,
+            Some(slot) if matches!(self.change, SlotChange::EnableFailover { .. }) => {
+                !slot.failover
+            }
             // A logical slot is visible while its creation waits for transactions.
-            Some(slot) if self.is_creation => !slot.physical && slot.confirmed.is_none(),
+            Some(slot) if is_creation => !slot.physical && slot.confirmed.is_none(),
             // A slot that a consumer uses is neither advanced nor dropped.
             Some(slot) => running
                 .walsenders
@@ -60,10 +67,7 @@ impl FailingSlots {
         state.failures.remove(name);
         if error.is_some() {
             let failure = Failure {
-                is_creation: !matches!(
-                    change,
-                    SlotChange::Drop { .. } | SlotChange::Advance { .. }
-                ),
+                change: change.clone(),
                 is_permanent: settings.slots.permanent.contains_key(name),
                 at: Instant::now(),
             };

@@ -112,6 +112,19 @@ impl Session {
         Self::open(&options, address, statement_timeout).await
     }
 
+    /// Connects as superuser to a walsender, which also accepts replication commands.
+    pub(crate) async fn open_walsender(
+        options: &PostgresOptions,
+        address: &Address,
+    ) -> Result<Self, SqlError> {
+        let mut config = login(options, &options.superuser);
+        config.dbname(&options.database);
+        let walsender = Some(Walsender::Database);
+        let connecting = connection::connect(config, &options.superuser, address, walsender);
+        let connected = within(CONNECT_TIMEOUT, "connection", connecting).await?;
+        Ok(Self::spawn(connected))
+    }
+
     /// The first column of a short query.
     pub async fn column(&self, query: &str) -> Result<Vec<String>, SqlError> {
         let rows = self.rows(query, STATEMENT_TIMEOUT).await?;

@@ -214,6 +214,16 @@ async fn apply_change(
             );
             Ok(())
         }
+        SlotChange::EnableFailover { name } => {
+            let walsender =
+                Session::open_walsender(&server.current(), &own_address(server)).await?;
+            slot_queries::enable_failover(&walsender, sessions.of(None).await?, name).await?;
+            log::info!(
+                "set failover = true on replication slot {name}, so that its consumer waits for the \
+                 synchronous standbys; manage_synchronized_standby_slots: false disables this"
+            );
+            Ok(())
+        }
         SlotChange::Advance {
             name,
             to,
@@ -334,6 +344,7 @@ const fn verb(change: &SlotChange) -> &'static str {
     match change {
         SlotChange::Drop { .. } => "drop it",
         SlotChange::CreatePhysical { .. } | SlotChange::CreateLogical { .. } => "create it",
+        SlotChange::EnableFailover { .. } => "set failover = true",
         SlotChange::Advance { .. } => "advance it",
     }
 }

@@ -1,6 +1,6 @@
 //! Every statement about replication slots.
 
-use crate::server::session::{STATEMENT_TIMEOUT, Session, literal};
+use crate::server::session::{STATEMENT_TIMEOUT, Session, identifier, literal};
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Decoding, Lsn};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +12,8 @@ pub(crate) const CREATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// To advance a logical slot, the server decodes all WAL up to the new position. The limit
 /// is then on the time without progress.
 pub(crate) const ADVANCE_TIMEOUT: Duration = Duration::from_secs(25);
+/// How long a change of a slot waits for its consumer before that is disconnected.
+const DISCONNECT_INTERVAL: Duration = Duration::from_millis(100);
 /// The directory of the snapshots for logical decoding, inside the data directory.
 pub(crate) const DIRECTORY: &str = "pg_logical/snapshots";
 /// The first versions with `wal_status`, with `conflicting`, and with failover slots.
@@ -100,6 +102,32 @@ pub(crate) async fn drop_unused(session: &Session, name: &str) -> Result<(), Sql
         literal(name)
     );
     session.rows(&query, STATEMENT_TIMEOUT).await.map(drop)
+}
+
+/// The command waits while the slot is in use, so `session` terminates the consumer's walsender.
+pub(crate) async fn enable_failover(
+    walsender: &Session,
+    session: &Session,
+    name: &str,
+) -> Result<(), SqlError> {
+    let own_pid = walsender.column("SELECT pg_backend_pid()").await?.concat();
+    let terminate = format!(
+        "SELECT pg_terminate_backend(pid) FROM pg_replication_slots JOIN pg_stat_replication \
+         ON pid = active_pid WHERE slot_name = {} AND pid <> {}",
+        literal(name),
+        literal(&own_pid)
+    );
+    let command = format!(
+        "ALTER_REPLICATION_SLOT {} (FAILOVER true)",
+        identifier(name)
+    );
+    let mut altered = std::pin::pin!(walsender.rows(&command, CREATE_TIMEOUT));
+    loop {
+        if let Ok(result) = tokio::time::timeout(DISCONNECT_INTERVAL, &mut altered).await {
+            return result.map(drop);
+        }
+        session.rows(&terminate, STATEMENT_TIMEOUT).await?;
+    }
 }
 
 /// Creates a physical slot that retains WAL from now on. On a standby it retains WAL from the last

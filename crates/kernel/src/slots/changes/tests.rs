@@ -2,7 +2,8 @@ use super::*;
 use crate::slots::plan;
 use crate::testing::*;
 use pgherd_types::{
-    Decoding, PermanentSlot, SlotFault, SlotMatcher, SlotReport, StreamedWal, Timeline, Xid,
+    Decoding, PermanentSlot, SlotFault, SlotMatcher, SlotReport, StreamedWal, SyncMode, Timeline,
+    Xid,
 };
 
 fn physical(name: &str) -> SeenSlot {
@@ -62,6 +63,7 @@ fn steps(case: Case, slots: Vec<SeenSlot>) -> Vec<String> {
         SlotChange::CreateLogical { name, failover, .. } => {
             format!("make logical {name} {failover}")
         }
+        SlotChange::EnableFailover { name } => format!("enable failover of {name}"),
         SlotChange::Advance {
             name,
             to,
@@ -464,4 +466,51 @@ fn a_name_whose_slot_is_gone_is_forgotten_unless_it_is_wanted() {
     );
     decided.dispatched(&decision, now);
     assert!(crate::decide(&decided, now).upkeep.slots.is_none(), "once");
+}
+
+#[test]
+fn a_synchronous_primary_enables_failover_for_the_slots_of_consumers() {
+    let guarded = |version, mode| {
+        primary()
+            .with_server(move |s| s.server_version = version)
+            .with_view(move |v| {
+                v.settings.sync.mode = mode;
+                (v.settings.slots.adopts, v.settings.slots.consumers_wait) = (true, true);
+            })
+    };
+    let slot = |active, failover| {
+        vec![SeenSlot {
+            managed: false,
+            active,
+            failover,
+            ..cdc(800)
+        }]
+    };
+    let case = || guarded(170_002, SyncMode::On);
+    let listed = || {
+        case().with_cluster(|c| {
+            let slot = pgherd_types::ConsumerSlot {
+                decoding: Decoding {
+                    database: "postgres".into(),
+                    plugin: "test_decoding".into(),
+                },
+                failover: false,
+                is_idle: false,
+            };
+            c.status.consumer_slots.insert("cdc".into(), slot);
+        })
+    };
+    let enabled = ["enable failover of cdc"];
+    assert_eq!(steps(case(), slot(false, false)), enabled);
+    assert_eq!(steps(listed(), slot(true, false)), enabled);
+    assert_eq!(steps(listed(), slot(false, false)), NOTHING);
+    assert_eq!(steps(case(), slot(true, true)), NOTHING);
+    for exempt in [
+        guarded(160_004, SyncMode::On),
+        guarded(170_002, SyncMode::Off),
+        case().with_view(|v| v.settings.slots.consumers_wait = false),
+        case().with_view(|v| v.settings.pause = true),
+    ] {
+        assert_eq!(steps(exempt, slot(true, false)), NOTHING);
+    }
 }
