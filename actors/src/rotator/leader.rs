@@ -232,6 +232,7 @@ fn generate(
         );
     }
     Ok(NewSecrets {
+        follows_confirmed: false,
         id: format!("{} {}", status.name, jiff::Timestamp::now()),
         phase: RotationPhase::Distributing,
         values,

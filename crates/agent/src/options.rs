@@ -6,7 +6,7 @@ use pgherd_node_config::{DatabaseCredentials, NodeSettings};
 use pgherd_postgres::PostgresOptions;
 use pgherd_sql_client::credentials::Credentials;
 use pgherd_tls::VerifyClient;
-use pgherd_types::{AddressRole, RotationPhase, StoreDescription, UpgradeRecord};
+use pgherd_types::{AddressRole, StoreDescription, UpgradeRecord};
 use pgherd_web::{AccessOptions, ApiOptions, BasicLogin, ListenerTls};
 
 /// For the coordinator. `fingerprint` belongs to the certificate of the REST API.
@@ -129,7 +129,7 @@ pub fn postgres(settings: &NodeSettings) -> PostgresOptions {
         application_is_rotated: settings
             .rotation
             .as_ref()
-            .is_some_and(|it| it.phase >= RotationPhase::Confirming),
+            .is_some_and(|it| it.has_revoked_password()),
         pg_hba: from.pg_hba.clone().unwrap_or_default(),
         pg_ident: from.pg_ident.clone().unwrap_or_default(),
         pg_hosts: from.pg_hosts.clone().unwrap_or_default(),

@@ -125,6 +125,9 @@ pub struct NewSecrets {
     pub phase: RotationPhase,
     /// In a file, a secret that is in use is empty here.
     pub values: BTreeMap<SharedSecret, String>,
+    /// In a file: an earlier rotation was confirmed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follows_confirmed: bool,
 }
 
 impl NewSecrets {
@@ -140,8 +143,12 @@ impl NewSecrets {
 
     /// Includes all earlier phases, and never undoes a later one.
     pub fn apply(mut self, tree: &mut Value) {
-        if let Some(recorded) = Self::recorded(tree).filter(|it| it.id == self.id) {
-            self.phase = self.phase.max(recorded.phase);
+        match Self::recorded(tree) {
+            Some(recorded) if recorded.id == self.id => {
+                self.phase = self.phase.max(recorded.phase);
+                self.follows_confirmed = recorded.follows_confirmed;
+            }
+            earlier => self.follows_confirmed = earlier.is_some_and(|it| it.has_revoked_password()),
         }
         for (secret, value) in &mut self.values {
             secret.apply(tree, value.as_str().into(), self.phase);
@@ -150,6 +157,11 @@ impl NewSecrets {
             }
         }
         tree[SECTION] = json!(self);
+    }
+
+    /// Whether this rotation or an earlier one has replaced the application's password.
+    pub fn has_revoked_password(&self) -> bool {
+        self.follows_confirmed || self.phase >= RotationPhase::Confirming
     }
 
     /// The command that completes the rotation, if an old secret is still valid.
@@ -213,6 +225,7 @@ mod tests {
                 id: "id".to_owned(),
                 phase,
                 values,
+                follows_confirmed: false,
             }
             .apply(&mut tree);
         }
@@ -234,6 +247,24 @@ mod tests {
                     behind.contains(&ahead[0]) && ahead.contains(&behind[0]),
                     "{secret:?} {count}"
                 );
+            }
+        }
+    }
+
+    #[test]
+    fn a_confirmation_is_remembered_during_later_rotations() {
+        for (last, is_revoked) in [(Retiring, false), (Confirming, true)] {
+            let mut tree = after(&[last]);
+            for (id, phase) in [("2", Distributing), ("2", Retiring), ("3", Distributing)] {
+                NewSecrets {
+                    id: id.to_owned(),
+                    phase,
+                    values: BTreeMap::new(),
+                    follows_confirmed: false,
+                }
+                .apply(&mut tree);
+                let recorded = NewSecrets::recorded(&tree).unwrap();
+                assert_eq!(recorded.has_revoked_password(), is_revoked, "{id}");
             }
         }
     }
