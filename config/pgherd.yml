@@ -83,6 +83,7 @@ bootstrap:
     # prewarm_standbys: false    # true: keep the primary's working set in the standbys' memory
     # offload_clones: false      # true: clone a fresh backup or a standby rather than the primary
     # max_timelines_history: 0   # timeline history entries to keep; 0: all
+    # discard_unsaved_wal: false # true: a former primary rejoins even if its WAL cannot be saved
     # synchronous_mode: off      # on: commits wait for specific standbys; quorum: for any N
     # synchronous_mode_strict: false       # true: block commits without a synchronous standby
     # synchronous_subscriptions: true      # false: leave synchronous_commit of subscriptions unchanged

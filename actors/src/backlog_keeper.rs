@@ -38,8 +38,8 @@ async fn protect(server: Arc<Postgres>, status: Arc<ArcSwap<NodeStatus>>) {
 
 async fn archive(server: Arc<Postgres>, status: Arc<ArcSwap<NodeStatus>>) {
     let hint = format!(
-        "repair archive_command; if the archive already has such a file, rename its .ready file in \
-         pg_wal/archive_status to .done, and delete it from {}",
+        "repair archive_command, or copy the files into the archive; once the archive has such a \
+         file, rename its .ready file in pg_wal/archive_status to .done, and delete it from {}",
         unarchived_wal::dir(&server).display()
     );
     loop {

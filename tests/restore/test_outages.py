@@ -96,6 +96,27 @@ def test_a_former_primary_rejoins_and_keeps_its_wal_while_the_repository_hangs(s
         cluster.run("backup", "verify")
 
 
+@pytest.mark.parametrize("remedy", ["repair", "discard"])
+def test_a_former_primary_that_cannot_save_its_wal_waits_for_the_repository(scratch_dir: Path, pgherd: Product, remedy: str) -> None:
+    with BackupCluster(scratch_dir, pgherd, ASYNCHRONOUS, 2) as cluster:
+        former = cluster.bootstrap()
+        (successor,) = cluster.others(former)
+        with MemoryDisk(former.store_dir.with_name("backup") / "unarchived", MB):
+            for node in cluster.nodes:
+                node.binaries.hold("archive-push")
+            segments = [former.write_segment() for _ in range(3)]
+            cluster.wait_for_replay()
+            cluster.run("switchover", "--candidate", successor.name, "--force")
+            cluster.wait_for_status("discard_unsaved_wal")
+            assert not successor.streaming_standbys()
+            if remedy == "discard":
+                cluster.run("edit-config", "-s", "discard_unsaved_wal=true", "--force")
+            else:
+                former.binaries.release("archive-push")
+                wait_until("the former primary has archived its WAL", lambda: all(map(cluster.is_archived, segments)), 120)
+            cluster.wait_settled(OLD)
+
+
 def test_a_restore_does_not_wait_for_the_archiver(cluster: BackupCluster) -> None:
     primary = cluster.leader()
     primary.binaries.hold("archive-push")

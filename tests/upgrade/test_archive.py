@@ -10,7 +10,7 @@ from harness.wait import wait_until
 
 from .archive import ArchiveCluster, ArchiveNode, SharedLinkCluster
 from .binaries import NEW, OLD
-from .cluster import ASYNCHRONOUS, REVERT, UPGRADE
+from .cluster import ASYNCHRONOUS, REVERT, UPGRADE, UpgradeCluster, merged
 
 FOREIGN_WAL = "still contains WAL of"
 
@@ -129,3 +129,15 @@ def test_the_check_refuses_an_archive_command_beside_an_archive_library(scratch_
         cluster.patch_config({"postgresql": {"parameters": {"archive_library": "basic_archive"}}})
         wait_until("the library is set", lambda: node.scalar("SHOW archive_library"))
         assert "both archive_command and archive_library" in cluster.run(*UPGRADE, "--keep", "none", "--check", exit_code=1)
+
+
+def test_a_former_primary_keeps_the_wal_that_its_archive_library_has_not_archived(scratch_dir: Path, pgherd: Product) -> None:
+    """Without its directory, the library archives nothing."""
+    dynamic = merged(ASYNCHRONOUS, {"postgresql": {"parameters": {"archive_mode": "on", "archive_library": "basic_archive"}}})
+    with UpgradeCluster(scratch_dir, pgherd, dynamic, size=2) as cluster:
+        former = cluster.bootstrap()
+        segment = former.scalar("SELECT pg_walfile_name(pg_switch_wal())")
+        cluster.wait_for_replay()
+        cluster.run("switchover", "--force")
+        saved = former.store_dir.with_name("backup") / "unarchived" / segment
+        wait_until("the segment is saved and reported", lambda: saved.exists() and "archive_library requires" in " ".join(cluster.cli("status").stdout.split()))

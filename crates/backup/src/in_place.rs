@@ -35,7 +35,7 @@ pub async fn run_step(
             save_wal(server, Tail::Ignored, control)
         }
         RestoreStep::Recover { point, timeline } => {
-            unarchived_wal::save_waiting(server, control)?;
+            unarchived_wal::try_to_save_waiting(server, control)?;
             recover(server, (point, *timeline), false, control).await
         }
         RestoreStep::Replace {

@@ -60,6 +60,7 @@ pub struct DynamicConfig {
     pub analyze_after_promotion: bool,
     pub prewarm_standbys: bool,
     pub synchronous_subscriptions: bool,
+    pub discard_unsaved_wal: bool,
 }
 
 impl Default for DynamicConfig {
@@ -75,6 +76,7 @@ impl Default for DynamicConfig {
             analyze_after_promotion: false,
             prewarm_standbys: false,
             synchronous_subscriptions: true,
+            discard_unsaved_wal: false,
         }
     }
 }
@@ -151,6 +153,11 @@ pub fn read(text: &str, before: &DynamicConfig, all_pgherd: bool) -> Result<Chec
             "synchronous_subscriptions",
             true,
             before.synchronous_subscriptions,
+        ),
+        discard_unsaved_wal: document.flag(
+            "discard_unsaved_wal",
+            false,
+            before.discard_unsaved_wal,
         ),
     };
     if let Some(section) = &section {

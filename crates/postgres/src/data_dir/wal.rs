@@ -1,12 +1,13 @@
 //! Reads and preserves the files in `pg_wal`.
 //!
 //! - Files: `wal_files`, `timeline_files`, `segment_copies`, `streamed_wal`.
-//! - Records: `wal_reader`, `wal_dump`, and what they reveal: `wal_end`, `wal_padding`,
+//! - Records: `wal_reader`, `wal_dump`, and what they reveal: `commits`, `wal_end`, `wal_padding`,
 //!   `wal_relation`.
 //! - Checks: `promotion_floor` before a promotion, `wal_gap` after a restore, and `segment_check`
 //!   after `restore_command`.
 //! - Copies before a rewind: `saved_wal`, `diverged_wal`.
 
+pub(crate) mod commits;
 pub(crate) mod diverged_wal;
 pub(crate) mod promotion_floor;
 pub(crate) mod saved_wal;

@@ -4,9 +4,10 @@
 //! timeline ID and identical history files. Only the contents of their WAL distinguish them.
 
 use crate::data_dir::duplicate_marker;
+use crate::data_dir::wal::commits::has_no_commit;
 use crate::data_dir::wal::timeline_files;
 use crate::data_dir::wal::wal_end::{own_timeline_end, standby_wal_end_without_position};
-use crate::data_dir::wal::wal_files::{WalFiles, field};
+use crate::data_dir::wal::wal_files::WalFiles;
 use crate::data_dir::wal::wal_reader::{RECORD_HEADER, WalReader};
 use crate::observe::leader_wal::LeaderWal;
 use crate::process::control::OperationControl;
@@ -19,11 +20,6 @@ use std::os::unix::fs::FileExt;
 
 /// This much WAL is compared at each end of a common timeline.
 const SAMPLE_BYTES: u64 = 1 << 20;
-/// `RM_XACT_ID`, and its records whose loss a client could notice: commit, prepare, commit prepared
-/// and rollback prepared.
-const TRANSACTION_MANAGER: u8 = 1;
-const DURABLE_OUTCOMES: [u8; 4] = [0x00, 0x10, 0x30, 0x40];
-const OUTCOME_MASK: u8 = 0x70;
 
 /// The part of a server's WAL that lies on one timeline.
 #[derive(Clone, Copy)]
@@ -86,7 +82,9 @@ pub async fn compare_wal(
     }
     Ok(WalComparison {
         has_duplicate_id,
-        is_disposable: fork < end && is_complete && comparison.has_no_commit(fork..end)?,
+        is_disposable: fork < end
+            && is_complete
+            && has_no_commit(comparison.reader(), fork..end, control)?,
     })
 }
 
@@ -158,20 +156,6 @@ impl Comparison<'_> {
             .tried(|| format!("read {}", path.display()))?;
         let theirs = (self.leader).read(&self.files, timeline, &sample, self.control)?;
         Ok(theirs.map(|it| it == ours))
-    }
-
-    /// False as well if part of the range is missing or damaged.
-    fn has_no_commit(&self, wal: Range<Lsn>) -> Outcome<bool> {
-        let mut reader = self.reader();
-        reader.seek_record(wal.start);
-        while reader.next().is_some() {
-            self.control.check_cancelled()?;
-            let [info, manager] = field(reader.head(), 16);
-            if manager == TRANSACTION_MANAGER && DURABLE_OUTCOMES.contains(&(info & OUTCOME_MASK)) {
-                return Ok(false);
-            }
-        }
-        Ok(reader.lsn() >= wal.end && reader.finish().is_ok())
     }
 
     fn reader(&self) -> WalReader<'_> {

@@ -35,7 +35,9 @@ pub(crate) struct Report {
 #[derive(PartialEq, Eq)]
 enum Archiving {
     Off,
-    Library,
+    Library {
+        on_standby: bool,
+    },
     /// Neither a command nor a library is set.
     Unset,
     Command {
@@ -54,7 +56,7 @@ impl Archiving {
         let supports_library = major_version(&server.options.data_dir)
             .is_some_and(|version| version >= ARCHIVE_LIBRARY_SINCE);
         if supports_library && !shell::setting(server, "archive_library")?.is_empty() {
-            return Ok(Self::Library);
+            return Ok(Self::Library { on_standby });
         }
         let command = shell::setting(server, "archive_command")?;
         Ok(match command.trim().is_empty() {
@@ -71,7 +73,7 @@ impl Archiving {
         match self {
             Self::Command { command, .. } => Some(command),
             Self::Off | Self::Unset => None,
-            Self::Library => {
+            Self::Library { .. } => {
                 log_error!(
                     "could not archive the pending WAL files: archive_library requires a running server",
                     hint = "the archive may have a gap, so take a new base backup"
@@ -154,6 +156,13 @@ pub(crate) fn archive_last(server: &Postgres, control: &OperationControl) -> Out
     }
 }
 
+pub(super) fn is_archived_by_primary(server: &Postgres) -> bool {
+    matches!(
+        Archiving::of(server),
+        Ok(Archiving::Library { on_standby } | Archiving::Command { on_standby, .. }) if !on_standby
+    )
+}
+
 /// The `archive_command` of a cluster in which only the primary archives. Reading it runs `postgres`
 /// three times, so one value serves a whole backlog.
 pub struct PrimaryCommand(String);
@@ -166,6 +175,7 @@ impl PrimaryCommand {
                 command,
                 on_standby: false,
             } => Ok(Self(command)),
+            Archiving::Library { .. } => bail!("archive_library requires a running primary"),
             _ => bail!("archive_command is no longer in use"),
         }
     }

@@ -150,7 +150,10 @@ fn start_own_replica(
     config_files::write(server, Recovery::Standby(upstream))?;
     // The first restartpoint would remove the WAL that a former primary has not archived.
     if !unarchived_wal::waiting(server).is_empty() {
-        unarchived_wal::save_waiting(server, control)?;
+        match upstream {
+            Some(_) => _ = unarchived_wal::save_waiting(server, control)?,
+            None => unarchived_wal::try_to_save_waiting(server, control)?,
+        }
     }
     let start = |overrides: &BTreeMap<String, String>| {
         let parameters = standby_parameters(server, overrides)?;

@@ -40,22 +40,23 @@ pub fn is_own_archiving(server: &Postgres) -> bool {
     command.is_some_and(|it| has("archive_command", &it) && has("archive_mode", "on"))
 }
 
-/// Whether the agent can archive segments in the way that the primary did.
-fn can_archive(server: &Postgres) -> bool {
+/// Whether the server archives only as the primary, so that its waiting segments become the agent's
+/// responsibility.
+fn is_responsible(server: &Postgres) -> bool {
     match server.options.backup {
         Some(_) => is_own_archiving(server),
-        None => ready_wal::PrimaryCommand::of(server).is_ok(),
+        None => ready_wal::is_archived_by_primary(server),
     }
 }
 
-/// The files in `pg_wal` that the agent could archive, the oldest first. With the section `backup`
+/// The files in `pg_wal` for which the agent is responsible, the oldest first. With the section `backup`
 /// these are only segments.
 pub fn waiting(server: &Postgres) -> Vec<String> {
     let ready = match server.options.backup {
         Some(_) => archive_status::ready_segments(&server.options.data_dir),
         None => archive_status::ready(&server.options.data_dir),
     };
-    match !ready.is_empty() && can_archive(server) {
+    match !ready.is_empty() && is_responsible(server) {
         true => ready,
         false => Vec::new(),
     }
@@ -94,18 +95,35 @@ pub fn save_ready(server: &Postgres, name: &str) -> Outcome<()> {
 }
 
 /// Called before the data directory of a stopped server is changed, or started as a standby. Returns
-/// whether the agent will archive all waiting segments. Only a cancellation is an error, and the
-/// next call then saves the remaining files.
+/// whether all waiting segments are preserved. After an error, the next call saves the remaining
+/// files, or finds that the agent has archived them.
 pub fn save_waiting(server: &Postgres, control: &OperationControl) -> Outcome<bool> {
     stop_background_archiver(server);
     for name in waiting(server) {
         control.check_cancelled()?;
-        if let Err(error) = save_ready(server, &name) {
-            log::warn!("{error}");
-            return Ok(false);
+        match save_ready(server, &name) {
+            Ok(()) => {}
+            Err(cause) if server.dynamic().discard_unsaved_wal => {
+                log::warn!("{cause}");
+                return Ok(false);
+            }
+            Err(cause) => bail!(
+                "{cause}, so the archive could get a gap",
+                hint = "repair the archive, free disk space, or accept the gap with pgherd edit-config -s discard_unsaved_wal=true"
+            ),
         }
     }
-    Ok(can_archive(server))
+    Ok(is_responsible(server))
+}
+
+/// Like [`save_waiting`], for a step that the cluster needs in order to get a primary. Only a
+/// cancellation is an error.
+pub fn try_to_save_waiting(server: &Postgres, control: &OperationControl) -> Outcome<()> {
+    if let Err(cause) = save_waiting(server, control) {
+        control.check_cancelled()?;
+        log::warn!("{cause}");
+    }
+    Ok(())
 }
 
 /// Called before a start as the primary or a promotion, after which PostgreSQL archives the waiting
@@ -121,7 +139,7 @@ pub fn return_waiting(server: &Postgres) {
 /// data directory is complete by now, so a failure is only logged.
 pub fn leave_copied_to_source(server: &Postgres) {
     if server.options.backup.is_none()
-        && can_archive(server)
+        && is_responsible(server)
         && let Err(error) = mark_copied(server)
     {
         log_warning!(

@@ -1,9 +1,9 @@
 //! The WAL that a rewind discards is saved in the state directory.
 
 use crate::scene::{End, Scene};
-use crate::servers::free;
+use crate::servers::{free, in_force};
 use crate::wal::SEGMENT;
-use pgherd_postgres::{start_primary, stop_fast};
+use pgherd_postgres::{apply_dynamic, start_primary, stop_fast};
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -72,7 +72,7 @@ async fn a_repeated_rewind_completes_the_copy_and_an_interrupted_one_keeps_it() 
 }
 
 #[tokio::test]
-async fn the_limit_removes_the_oldest_divergence_and_then_omits_the_last_segments() {
+async fn the_limit_removes_the_oldest_divergence_and_then_stops_the_rewind() {
     let scene = Scene::new(End::InOrder, |_| ()).await;
     let root = scene.state("diverged_wal");
     for (name, age) in [("newer", 100), ("older", 200)] {
@@ -92,8 +92,23 @@ async fn the_limit_removes_the_oldest_divergence_and_then_omits_the_last_segment
     fs::remove_file(&second).unwrap();
     sparse_file(&dir.join("segments"), LIMIT - SEGMENT);
     scene.before_pg_rewind("true");
+    let refusal = scene.rewind().unwrap_err().to_string();
+    assert!(refusal.contains("discard_unsaved_wal"), "{refusal}");
+    assert!(!scene.is_interrupted().await);
+    let consent = in_force(r#"{"discard_unsaved_wal": true}"#);
+    apply_dynamic(&scene.a.server, consent).await.unwrap();
     scene.rewind().unwrap();
     assert_eq!(only_divergence(&scene), dir);
     assert!(first.exists() && !second.exists());
     assert!(dump(&dir).contains("desc: UPDATE"));
+}
+
+#[tokio::test]
+async fn in_a_synchronous_mode_a_failed_copy_does_not_stop_the_rewind() {
+    let scene = Scene::new(End::InOrder, |_| ()).await;
+    fs::write(scene.state("diverged_wal"), "").unwrap();
+    scene.rewind().unwrap_err();
+    let synchronous = in_force(r#"{"synchronous_mode": true}"#);
+    apply_dynamic(&scene.a.server, synchronous).await.unwrap();
+    scene.rewind().unwrap();
 }

@@ -3,15 +3,17 @@
 //! state directory. Unlike the copy of `saved_wal.rs`, it outlives the rewind.
 
 use crate::data_dir::removal::remove_entry;
+use crate::data_dir::wal::commits::has_no_commit;
 use crate::data_dir::wal::segment_copies::holds_more_wal;
 use crate::data_dir::wal::wal_files::WalFiles;
+use crate::data_dir::wal::wal_reader::WalReader;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::state_dir::set_owner;
 use pgherd_disks::free_bytes;
 use pgherd_state_file::names;
-use pgherd_types::{Lsn, SystemId, Timeline};
+use pgherd_types::{Lsn, SyncMode, SystemId, Timeline, bail};
 use std::fs::{self, DirBuilder, DirEntry, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -42,8 +44,8 @@ struct Segment {
     timeline: Timeline,
 }
 
-/// Call this only while the data directory is unchanged by pg_rewind. A failure is logged and does
-/// not prevent the rewind; only cancellation is returned.
+/// Call this only while the data directory is unchanged by pg_rewind. Fails if the copy is incomplete
+/// and the WAL may have acknowledged commits.
 pub(crate) fn save(
     server: &Postgres,
     system_id: SystemId,
@@ -54,12 +56,38 @@ pub(crate) fn save(
         .ok_or_else(|| OperationError::failed("pg_rewind did not report the divergence point"))
         .and_then(|divergence| save_segments(server, system_id, divergence, control));
     match saved {
-        Err(OperationError::Failed(cause)) => {
+        Err(OperationError::Failed(cause)) if is_dispensable(server, divergence, control)? => {
             log::warn!("could not save the diverged WAL: {cause}; the rewind continues");
             Ok(())
         }
+        Err(OperationError::Failed(cause)) => bail!(
+            "could not save the diverged WAL, which may be the only copy of acknowledged commits: {cause}",
+            hint = "if {} lacks disk space, free some; otherwise accept the loss with pgherd reinit, or with pgherd edit-config -s discard_unsaved_wal=true",
+            server.state.path().display()
+        ),
         other => other,
     }
+}
+
+/// In a synchronous mode, the kernel starts no rewind that discards confirmed commits unless an
+/// operator has accepted their loss.
+fn is_dispensable(
+    server: &Postgres,
+    divergence: Option<Divergence>,
+    control: &OperationControl,
+) -> Outcome<bool> {
+    let config = server.dynamic();
+    if config.discard_unsaved_wal || config.settings.sync_mode() != SyncMode::Off {
+        return Ok(true);
+    }
+    let (Some(divergence), local) = (divergence, WalFiles::of(&server.options)?) else {
+        return Ok(false);
+    };
+    let Some(last) = segments(&local, divergence)?.pop() else {
+        return Ok(true);
+    };
+    let reader = WalReader::on_timeline(&local, &server.options.data_dir, last.timeline);
+    has_no_commit(reader, divergence.lsn..local.begin_of(last.number), control)
 }
 
 fn save_segments(
@@ -81,16 +109,16 @@ fn save_segments(
         .iter()
         .partition(|segment| segment.path(&saved).exists());
     let fitting = make_space(server, &root, &saved, missing.len())?;
-    if fitting < missing.len() {
-        log::warn!(
-            "not all diverged WAL was saved: the last {} of {} segments exceed the size limit or \
-             the free disk space; the rewind continues",
-            missing.len() - fitting,
-            diverged.len()
-        );
-    }
+    let require_all = || match missing.len() - fitting {
+        0 => Ok(()),
+        omitted => bail!(
+            "the last {omitted} of {} segments exceed the limit of {} GiB or the free disk space",
+            diverged.len(),
+            LIMIT_BYTES >> 30
+        ),
+    };
     if fitting == 0 && !saved.dir.exists() {
-        return Ok(());
+        return require_all();
     }
     create_directory(server, &root)?;
     create_directory(server, &saved.dir)?;
@@ -102,7 +130,8 @@ fn save_segments(
         control.check_cancelled()?;
         copy(server, &segment.path(&local), &segment.path(&saved))?;
     }
-    report(server, &saved, divergence)
+    report(server, &saved, divergence)?;
+    require_all()
 }
 
 impl Segment {
