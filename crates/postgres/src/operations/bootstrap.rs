@@ -163,6 +163,7 @@ async fn set_up(
     if is_new {
         if server.current().from_backup.is_some() {
             from_repository::detach_subscriptions(&session).await?;
+            from_repository::log_foreign_servers(private, &session, &login.credentials).await;
         }
         log_encoding(&session).await;
         roles::create_application(server, &session).await?;

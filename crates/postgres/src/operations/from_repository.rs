@@ -10,6 +10,7 @@ use crate::data_dir::replaced_data::clear;
 use crate::data_dir::tool::Tool;
 use crate::data_dir::tree::Tree;
 use crate::data_dir::{copy_layout, own_files};
+use crate::operations::private_server::PrivateServer;
 use crate::operations::restored;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
@@ -21,12 +22,13 @@ use crate::repository::results::RecordedFailure;
 use crate::server::control_data::major_version;
 use crate::server::entries::Entry;
 use crate::server::file_modes::write_server_file;
-use crate::server::session::{STATEMENT_TIMEOUT, Session};
+use crate::server::session::{DATABASES, STATEMENT_TIMEOUT, Session};
 use crate::server::time_limit::LONG_LIMIT;
 use crate::server::{Postgres, files};
 use crate::settings::backup::{BackupSource, PROGRAM};
 use crate::settings::options::PostgresOptions;
 use pgherd_dynamic_config::Parameters;
+use pgherd_sql_client::credentials::Credentials;
 use pgherd_state_file::names;
 use pgherd_types::{BackupKind, Bound, RestorePoint, bail, err, log_warning};
 use std::path::{Path, PathBuf};
@@ -41,6 +43,7 @@ const ARCHIVE_PARAMETERS: [&str; 6] = [
     "recovery_end_command",
     "restore_command",
 ];
+const FOREIGN_SERVERS: &str = "SELECT quote_ident(srvname) FROM pg_foreign_server ORDER BY 1";
 const DETACH_SUBSCRIPTIONS: &str = "UPDATE pg_subscription s SET subenabled = false, subslotname = NULL \
     FROM pg_subscription former, pg_database d WHERE former.oid = s.oid AND d.oid = s.subdbid AND former.subslotname IS NOT NULL \
     RETURNING d.datname, format('ALTER SUBSCRIPTION %I SET (slot_name = %L);', s.subname, former.subslotname) \
@@ -270,6 +273,34 @@ pub(crate) async fn detach_subscriptions(session: &Session) -> Outcome<()> {
         );
     }
     Ok(())
+}
+
+/// Queries of the copy can reach these servers with the credentials of the source.
+pub(crate) async fn log_foreign_servers(
+    private: &PrivateServer<'_>,
+    session: &Session,
+    login: &Credentials,
+) {
+    for database in session.column(DATABASES).await.unwrap_or_default() {
+        let names = async {
+            let session = private.session_in(&database, login).await?;
+            let names = session.column(FOREIGN_SERVERS).await;
+            names.tried(|| "query them".to_owned())
+        };
+        match names.await {
+            Ok(names) if names.is_empty() => {}
+            Ok(names) => log_warning!(
+                "the database {database:?} has foreign servers, which this copy can reach with the source's credentials: {}",
+                names.join(", "),
+                hint = "unless this cluster replaces the source, change or drop them"
+            ),
+            Err(cause) => {
+                log::warn!(
+                    "could not list the foreign servers of the database {database:?}: {cause}"
+                );
+            }
+        }
+    }
 }
 
 /// All copies have the system identifier of their source, so pgBackRest would let them share a stanza.

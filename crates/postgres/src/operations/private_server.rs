@@ -159,13 +159,17 @@ impl<'a> PrivateServer<'a> {
 
     /// Connects with these credentials.
     pub async fn session(&self, login: &Credentials) -> Outcome<Session> {
+        self.session_in(&self.server.options.database, login).await
+    }
+
+    pub async fn session_in(&self, database: &str, login: &Credentials) -> Outcome<Session> {
         let mut options = self.server.options.clone();
         options.superuser = login.clone();
         let address = Address::Socket(
             Some(self.socket_directory().to_owned()),
             options.listen_port,
         );
-        let session = Session::open(&options, &address, STATEMENT_TIMEOUT).await;
+        let session = Session::open_in(database, &options, &address, STATEMENT_TIMEOUT).await;
         session.tried(|| "connect to the new cluster".to_owned())
     }
 
