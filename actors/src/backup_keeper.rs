@@ -8,6 +8,7 @@ mod attempts;
 mod backlog;
 mod report;
 mod requests;
+mod verification;
 
 use crate::mailbox;
 use actix::prelude::*;
@@ -22,7 +23,7 @@ use pgherd_clock::{boottime, wall};
 use pgherd_conditions::member_key::BACKUP_VERIFY_FAILED;
 use pgherd_messages::coordinator::BackupReported;
 use pgherd_messages::events::{EventInput, EventSink};
-use pgherd_postgres::repository::results::RecordedFailure;
+use pgherd_postgres::repository::results::{RecordedFailure, last_passed, record_passed};
 use pgherd_postgres::{OperationControl, Outcome, Postgres, RepositoryOptions};
 use pgherd_process::task::spawn_blocking;
 use pgherd_types::{
@@ -33,11 +34,12 @@ use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use verification::Verifier;
 
 const TICK: Duration = Duration::from_secs(1);
 const SURVEY_INTERVAL: Duration = Duration::from_secs(300);
 const SURVEY_RETRY_INTERVAL: Duration = Duration::from_secs(10);
-const RECORDED_FAILURE_INTERVAL: Duration = Duration::from_secs(5);
+const RECORDED_RESULT_INTERVAL: Duration = Duration::from_secs(5);
 const ARCHIVER_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A standby that has not streamed for this long reads the archive. No failover takes as long once
 /// the cluster has a leader again.
@@ -75,6 +77,7 @@ pub struct BackupKeeper {
     /// Why the WAL of this former primary is not archived.
     backlog_failure: Option<Error>,
     verification_failure: Option<Error>,
+    verifier: Verifier,
     own_damage: Option<Error>,
     attempts: Attempts,
     /// Since when this standby has not been streaming from a leader, until it may read the archive.
@@ -171,6 +174,7 @@ impl BackupKeeper {
             archiver_checked_at: Instant::default(),
             backlog_failure: None,
             verification_failure: None,
+            verifier: Verifier::default(),
             own_damage: None,
             attempts: Attempts::default(),
             stream: Stream::Unknown,
@@ -203,6 +207,7 @@ impl BackupKeeper {
             self.begin_survey(&status, ctx);
         }
         self.watch_attempt(ctx);
+        self.watch_verification(&status, ctx);
         self.publish();
     }
 
@@ -422,15 +427,25 @@ impl BackupKeeper {
     }
 
     /// Other processes and threads change these files.
-    fn read_recorded_failures(&mut self, ctx: &mut Context<Self>) {
+    fn read_recorded_results(&mut self, ctx: &mut Context<Self>) {
         let (server, kinds) = (
             self.server.clone(),
             [RecordedFailure::Verification, RecordedFailure::Checksums],
         );
-        let read = spawn_blocking(move || kinds.map(|it| it.get(server.options())));
-        mailbox::after(ctx, read, |failures, keeper, ctx| {
-            [keeper.verification_failure, keeper.own_damage] = failures.unwrap_or_default();
-            ctx.run_later(RECORDED_FAILURE_INTERVAL, Self::read_recorded_failures);
+        let passed = self.verifier.passed;
+        let read = spawn_blocking(move || {
+            let options = server.options();
+            if let Some(passed) = passed.filter(|it| Some(*it) > last_passed(options)) {
+                // After a failure, the next round tries again.
+                let _ = record_passed(options, passed);
+            }
+            (kinds.map(|it| it.get(options)), last_passed(options))
+        });
+        mailbox::after(ctx, read, |results, keeper, ctx| {
+            let (failures, passed) = results.unwrap_or_default();
+            [keeper.verification_failure, keeper.own_damage] = failures;
+            keeper.verifier.passed = keeper.verifier.passed.max(passed);
+            ctx.run_later(RECORDED_RESULT_INTERVAL, Self::read_recorded_results);
         });
     }
 
@@ -535,7 +550,8 @@ impl Actor for BackupKeeper {
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(crate::mailbox::MAILBOX_CAPACITY);
         ctx.run_interval(TICK, Self::tick);
-        self.read_recorded_failures(ctx);
+        self.read_recorded_results(ctx);
+        self.remove_abandoned_verification(ctx);
         self.protect_backlog(ctx);
         self.archive_backlog(ctx);
     }

@@ -280,7 +280,7 @@ fn result(
     restore: &Restore,
     wants_revert: bool,
 ) -> Option<(String, Verdict)> {
-    let restored = operation.restored.map(|it| it.timeline);
+    let restored = operation.restored.as_ref().map(|it| it.timeline);
     let primary = cluster
         .running_primary()
         .filter(|it| it.doc.timeline >= restored);

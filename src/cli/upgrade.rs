@@ -27,6 +27,9 @@ pub struct UpgradeArguments {
     /// Accept the loss of logical slots, which cannot be upgraded from PostgreSQL 16 or older.
     #[arg(long, requires = "to")]
     drop_slots: bool,
+    /// Accept that the indexes which the check lists can return wrong results until you rebuild them.
+    #[arg(long, requires = "to")]
+    reindex_later: bool,
     /// Return to the old version without any loss. Possible before the phase `switching`.
     #[arg(long, group = "action")]
     abort: bool,
@@ -57,6 +60,7 @@ impl UpgradeArguments {
                     to: Some(to.into()),
                     check: Some(self.check),
                     drop_slots: Some(self.drop_slots),
+                    reindex_later: self.reindex_later.then_some(true),
                     keep: self.keep.clone(),
                     action: None,
                 };

@@ -3,6 +3,7 @@
 
 use super::{Diagnosis, Node, Report, boot, wal};
 use pgherd_dcs::is_loopback;
+use pgherd_dynamic_config::DynamicConfig;
 use pgherd_node_config::restapi::RestApi;
 use pgherd_sql_client::client::ClientConnection;
 use pgherd_types::Cluster;
@@ -75,10 +76,15 @@ pub async fn check_server(
     report: &mut Report,
 ) {
     let backups = node.settings.backup.is_none().then_some(BACKUPS);
-    let budget = cluster
-        .and_then(lacks_slot_budget)
-        .unwrap_or(false)
+    let config = cluster.and_then(dynamic_config);
+    let budget = (config.as_ref().map(|it| &it.settings))
+        .is_some_and(|it| it.use_slots && !it.slots.invalidates)
         .then_some(SLOT_BUDGET);
+    if backups.is_none() && config.is_some_and(|it| it.backup.verify.is_none()) {
+        let message = "restores of the backups are not tested automatically";
+        let remedy = "run `pgherd edit-config -s backup.verify='0 4 * * 0'`; the test needs space for a copy of the database in the state directory";
+        report.advise("restore_test", [Diagnosis::new(message, remedy)]);
+    }
     for item in backups.into_iter().chain([MEMORY, OPEN_HBA]).chain(budget) {
         let remedy = match node.runs_patroni {
             true => item.patroni_remedy,
@@ -92,11 +98,10 @@ pub async fn check_server(
     }
 }
 
-fn lacks_slot_budget(cluster: &Cluster) -> Option<bool> {
+fn dynamic_config(cluster: &Cluster) -> Option<DynamicConfig> {
     let text = &cluster.config.as_ref()?.text;
     let read = pgherd_dynamic_config::read(text, &Default::default(), true).ok()?;
-    let settings = &read.config.settings;
-    Some(settings.use_slots && !settings.slots.invalidates)
+    Some(read.config)
 }
 
 fn plain_http(api: &RestApi) -> Option<Diagnosis> {

@@ -61,6 +61,37 @@ def test_a_restore_without_a_primary_has_every_commit(scratch_dir: Path, pgherd:
         wait_until("the damaged data is removed", lambda: not (damaged / "base").exists())
 
 
+def test_a_member_that_missed_a_restore_without_a_primary_keeps_its_later_commits(scratch_dir: Path, pgherd: Product) -> None:
+    with BackupCluster(scratch_dir, pgherd, ASYNCHRONOUS, 2) as cluster:
+        former = cluster.bootstrap()
+        (standby,) = cluster.others(former)
+        cluster.stop_member(standby)
+        former.binaries.hold("archive-push")
+        cluster.mark("late")
+        table = former.data_dir / former.scalar("SELECT pg_relation_filepath('late')")
+        former.kill()
+        (standby.data_dir / "global/pg_control").write_bytes(b"")
+        standby.start()
+        wait_until(
+            "only the damaged member is present",
+            lambda: cluster.json_key(f"members/{standby.name}").get("role") == "uninitialized" and not cluster.key(f"members/{former.name}"),
+        )
+        cluster.run(*LATEST)
+        former.binaries.release("archive-push")
+        former.start()
+        wait_until("the former primary has returned", lambda: "keeping the previous data" in former.log())
+        cluster.run(*FINISH)
+        wait_until("its data is kept or replaced", lambda: "only copy of commits" in former.log() or not table.exists())
+        assert table.exists()
+        # This replaces the operation in the DCS.
+        cluster.run(*LATEST, "--check", "--keep", "none")
+        former.wait_for_lease_renewals(2)
+        cluster.wait_for_status(former.name, "only copy of commits", "pgherd reinit")
+        assert table.exists()
+        cluster.run("reinit", cluster.scope, former.name, "--force")
+        cluster.assert_tables()
+
+
 def test_a_correction_has_the_wal_that_is_archived_during_its_check(single: BackupCluster) -> None:
     (node,) = single.nodes
     too_early = single.mark("a")
@@ -237,6 +268,7 @@ def test_a_copy_does_not_run_the_jobs_of_its_source(scratch_dir: Path, pgherd: P
         primary.query("ALTER SYSTEM SET shared_preload_libraries = pg_cron, pg_stat_statements")
         source.run("restart", source.scope, "--force")
         source.wait_settled(OLD).query("CREATE EXTENSION pg_cron")
+        primary.query("CREATE FOREIGN DATA WRAPPER remote; CREATE SERVER billing FOREIGN DATA WRAPPER remote", dbname="template1")
         source.run("backup")
         primary.kill()
     shutil.rmtree(primary.tablespace)
@@ -248,6 +280,7 @@ def test_a_copy_does_not_run_the_jobs_of_its_source(scratch_dir: Path, pgherd: P
         node = copy.wait_settled(OLD)
         assert node.scalar("SHOW shared_preload_libraries") == "pg_stat_statements"
         assert "pg_cron" in node.log()
+        assert [line for line in node.log().splitlines() if "foreign servers" in line and "template1" in line and "billing" in line]
         assert "pg_cron cannot be used" not in " ".join(copy.cli("doctor").stdout.split())
 
 

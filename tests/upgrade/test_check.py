@@ -242,14 +242,15 @@ def test_an_unknown_file_among_the_files_of_postgresql_is_noted(cluster: Upgrade
         file.unlink()
 
 
-def test_an_index_with_an_icu_collation_is_noted(scratch_dir: Path, pgherd: Product) -> None:
+def test_an_index_with_a_changed_icu_collation_needs_consent(scratch_dir: Path, pgherd: Product) -> None:
     """The pinned PostgreSQL 15 lacks ICU, and 17 has the same as 18, so a collation states the version of ICU 72."""
     with Cluster17(scratch_dir, pgherd) as cluster:
         primary = cluster.bootstrap()
         primary.query("CREATE COLLATION outdated (provider = icu, locale = 'en', version = '153.120'); CREATE TABLE people (name text)")
         for index, collation in (("outdated_names", "outdated"), ("current_names", "en-x-icu"), ("bytewise_names", "C")):
             primary.query(f'CREATE INDEX {index} ON people (name COLLATE "{collation}")')
-        output = check(cluster)
+        check(cluster, "outdated_names", "--reindex-later", command=UPGRADE)
+        output = check(cluster, command=(*CHECK, "--reindex-later"))
     assert has_line(output, "note", "outdated_names", "REINDEX"), output
     assert "current_names" not in output and "bytewise_names" not in output, output
 

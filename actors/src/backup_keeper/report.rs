@@ -8,8 +8,8 @@ use pgherd_backup::{ArchiverTrouble, Expiry, Survey};
 use pgherd_clock::{boottime, wall};
 use pgherd_conditions::member_key::{
     ARCHIVE_FAILING, ARCHIVE_GAP, BACKUP_DAMAGED, BACKUP_FAILED, BACKUP_KINDS, BACKUP_OVERDUE,
-    BACKUP_VERIFY_FAILED, BACKUP_WARNING, REPOSITORY_DIFFERS, REPOSITORY_FAILING, REPOSITORY_FULL,
-    RETENTION_UNSET,
+    BACKUP_VERIFY_FAILED, BACKUP_VERIFY_SKIPPED, BACKUP_WARNING, REPOSITORY_DIFFERS,
+    REPOSITORY_FAILING, REPOSITORY_FULL, RETENTION_UNSET,
 };
 use pgherd_conditions::{Finding, Kind, TEXT_CHARS_MAX};
 use pgherd_messages::coordinator::BackupReported;
@@ -73,6 +73,7 @@ impl BackupKeeper {
                 .and_then(|it| Some(it.usable.as_ref().and(it.ranges.last())?.0)),
             running: self.attempts.running(),
             is_surveyed: survey.is_some(),
+            verification: Some(self.verifier.report()),
             ..BackupReport::default()
         };
         self.publish_findings();
@@ -130,6 +131,11 @@ impl BackupKeeper {
                 self.verification_failure
                     .as_ref()
                     .map(|it| err!("pgherd backup verify has failed", source = it)),
+            ),
+            (
+                &BACKUP_VERIFY_SKIPPED,
+                (self.verifier.skipped.as_ref())
+                    .map(|(_, it)| err!("the scheduled restore test was skipped", source = it)),
             ),
             (&REPOSITORY_FULL, full),
             (&ARCHIVE_FAILING, archiver.or(self.backlog_failure.clone())),

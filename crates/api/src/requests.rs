@@ -63,6 +63,8 @@ document! {
         check?: Option<bool>,
         /// Accept the loss of logical slots.
         drop_slots?: Option<bool>,
+        /// Accept that indexes need `REINDEX` afterwards.
+        reindex_later?: Option<bool>,
         /// The standby that stays on the old version, or `none`.
         keep?: Option<String>,
         action?: Option<UpgradeAction>,

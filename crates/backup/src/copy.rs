@@ -17,7 +17,7 @@ use pgherd_postgres::repository::Repository;
 use pgherd_postgres::repository::copy_plan::CopyPlan;
 use pgherd_postgres::server::control_data::{ControlFile, major_version};
 use pgherd_postgres::server::programs::{ProgramOutput, tail};
-use pgherd_postgres::server::state_dir::write_private;
+use pgherd_postgres::server::state_dir::{set_owner, write_private};
 use pgherd_postgres::server::time_limit::LONG_LIMIT;
 use pgherd_postgres::server::{KILL_TIMEOUT, files};
 use pgherd_postgres::settings::options::PostgresOptions;
@@ -46,6 +46,8 @@ const LIMIT_MIN: u32 = 200;
 const WAL_SEGMENTS: u64 = 16;
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const AMCHECK_SINCE: u32 = 14;
+/// The directory may be the root of a volume.
+const LOST_AND_FOUND: &str = "lost+found";
 /// Marks a temporary copy, and is locked while that is in use.
 const LOCK_FILE: &str = "temporary.lock";
 
@@ -189,7 +191,7 @@ impl<'a> RecoveredCopy<'a> {
                     "the copy was abandoned, because less than {} MB were left in {}",
                     reserve >> 20,
                     self.dir.display(),
-                    hint = "use a directory on another volume"
+                    hint = "free disk space, or use a directory on another volume"
                 )
                 .into()),
                 false => result,
@@ -327,10 +329,11 @@ impl<'a> RecoveredCopy<'a> {
             "--username={}",
             self.options.user_of(&self.options.superuser)
         ));
+        // An event trigger could reject the installation of the extension.
         command
             .env(
                 "PGOPTIONS",
-                "-c default_transaction_read_only=off -c statement_timeout=0",
+                "-c default_transaction_read_only=off -c statement_timeout=0 -c session_replication_role=replica",
             )
             .env_remove("PGHOSTADDR");
         let output = self.run_client("pg_amcheck", command)?;
@@ -373,7 +376,9 @@ impl Drop for RecoveredCopy<'_> {
             return;
         }
         for entry in files::entries(self.dir).unwrap_or_default() {
-            let _ = remove_entry(&entry.path());
+            if entry.file_name() != LOST_AND_FOUND {
+                let _ = remove_entry(&entry.path());
+            }
         }
         if self.has_created_dir {
             let _ = fs::remove_dir(self.dir);
@@ -382,7 +387,7 @@ impl Drop for RecoveredCopy<'_> {
 }
 
 /// Stops and removes a temporary copy whose command was killed. Other files stay.
-fn remove_abandoned(dir: &Path) -> Outcome<()> {
+pub fn remove_abandoned(dir: &Path) -> Outcome<()> {
     const ENTRIES: [&str; 6] = [
         "data",
         "tablespaces",
@@ -449,7 +454,7 @@ fn claim(options: &PostgresOptions, dir: &Path) -> Outcome<bool> {
             hint = "choose a shorter one"
         ));
     }
-    if !files::entries(dir)?.is_empty() {
+    if (files::entries(dir)?.iter()).any(|it| it.file_name() != LOST_AND_FOUND) {
         return refuse(&err!(
             "it is not empty",
             hint = "choose another directory, or stop any server in it and remove it"
@@ -462,7 +467,6 @@ fn claim(options: &PostgresOptions, dir: &Path) -> Outcome<bool> {
         .create(dir);
     let private =
         created.and_then(|()| fs::set_permissions(dir, fs::Permissions::from_mode(0o700)));
-    private
-        .tried(|| format!("create {}", dir.display()))
-        .map(|()| is_new)
+    private.tried(|| format!("create {}", dir.display()))?;
+    set_owner(dir, options.run_as).map(|()| is_new)
 }

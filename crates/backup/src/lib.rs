@@ -4,7 +4,8 @@
 //! - `archiver` watches the primary's archiver, and `backlog` archives what that has left.
 //! - `take` runs a backup, and `expire` removes old ones.
 //! - `check` finds the target of a restore, and `in_place` carries out its steps.
-//! - `copy` recovers a backup in another directory, and `source` inspects one for a new cluster.
+//! - `copy` recovers a backup in another directory, and `verify` tests one in that way.
+//! - `source` inspects a backup for a new cluster.
 
 mod archiver;
 mod backlog;
@@ -17,6 +18,7 @@ mod source;
 pub mod stanza;
 mod survey;
 mod take;
+mod verify;
 
 pub use archiver::{ArchiverTrouble, archiver_trouble};
 pub use backlog::{
@@ -24,7 +26,7 @@ pub use backlog::{
     protect as protect_backlog,
 };
 pub use check::{check as check_restore, require_place_beside, switch_wal};
-pub use copy::{CopyRequest, RecoveredCopy};
+pub use copy::{CopyRequest, RecoveredCopy, remove_abandoned as remove_abandoned_copy};
 pub use expire::{Expiry, expire as expire_backups};
 pub use in_place::run_step as run_restore_step;
 pub use owner::take_over as take_over_repository;
@@ -37,3 +39,4 @@ pub use survey::{
     prepare as prepare_backups, request_archive, without_primary as survey_without_primary,
 };
 pub use take::{archive_now, progress as backup_progress, take as take_backup};
+pub use verify::{Verified, verify as verify_backup};

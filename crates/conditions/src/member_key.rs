@@ -59,11 +59,19 @@ crate::conditions! {
         remedy: "check with pgherd backup list that a later backup exists",
         is_logged: false,
     }
-    /// The last `pgherd backup verify` on this member has failed. The next scheduled backup is a full one.
+    /// The last test of a restore on this member has failed, and none has passed since. The next
+    /// scheduled backup is a full one.
     BACKUP_VERIFY_FAILED {
         id: "backup_verify_failed",
         severity: Critical,
-        remedy: "run pgherd backup --full, then pgherd backup verify on that member",
+        remedy: "run pgherd backup --full, then pgherd backup verify",
+        is_logged: false,
+    }
+    /// The scheduled test of a restore could not begin, or lacked disk space, and none has passed since.
+    BACKUP_VERIFY_SKIPPED {
+        id: "backup_verify_skipped",
+        severity: Warning,
+        remedy: "correct the cause, then run pgherd backup verify on that member",
         is_logged: false,
     }
     /// The latest backup, or the last one of this member, has pages with an invalid checksum.
@@ -136,7 +144,7 @@ crate::conditions! {
 }
 
 /// The findings of the backup keeper.
-pub static BACKUP_KINDS: [&Kind; 11] = [
+pub static BACKUP_KINDS: [&Kind; 12] = [
     &REPOSITORY_FAILING,
     &REPOSITORY_DIFFERS,
     &ARCHIVE_FAILING,
@@ -148,6 +156,7 @@ pub static BACKUP_KINDS: [&Kind; 11] = [
     &BACKUP_DAMAGED,
     &REPOSITORY_FULL,
     &BACKUP_VERIFY_FAILED,
+    &BACKUP_VERIFY_SKIPPED,
 ];
 
 pub fn backup_kind(id: &str) -> Option<&'static Kind> {

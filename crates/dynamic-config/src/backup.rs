@@ -1,4 +1,5 @@
-//! The section `backup` of the dynamic configuration: when backups are taken, and how many are retained.
+//! The section `backup` of the dynamic configuration: when backups are taken and verified, and how
+//! many are retained.
 //!
 //! A time that is skipped when daylight saving time begins is due directly after the change, and a
 //! repeated one is due once.
@@ -18,6 +19,7 @@ pub struct BackupSchedule {
     /// Valid cron expressions; `None` is `off`.
     pub full: Option<String>,
     pub incremental: Option<String>,
+    pub verify: Option<String>,
     /// A valid name.
     pub time_zone: String,
     /// The number of full backups; `None` leaves it to pgBackRest's configuration.
@@ -29,6 +31,7 @@ impl Default for BackupSchedule {
         Self {
             full: Some("0 2 * * 0".to_owned()),
             incremental: Some("0 2 * * *".to_owned()),
+            verify: None,
             time_zone: "UTC".to_owned(),
             retention: None,
         }
@@ -59,6 +62,7 @@ pub(crate) fn read(document: &Section<'_>, before: &BackupSchedule) -> BackupSch
             CRON,
             expression,
         ),
+        verify: section.read(&["verify"], None, before.verify.clone(), CRON, expression),
         time_zone: section.read(
             &["time_zone"],
             default.time_zone,
@@ -138,6 +142,15 @@ impl BackupSchedule {
         Some((if is_full { BackupKind::Full } else { kind }, at))
     }
 
+    /// `last` is the time of the last verification. The first one is due at once.
+    pub fn is_verification_due(&self, last: Option<WallTime>, now: WallTime) -> bool {
+        let is_due = |last| {
+            self.after(self.verify.as_deref(), last)
+                .is_some_and(|it| it <= now)
+        };
+        self.verify.is_some() && last.is_none_or(is_due)
+    }
+
     fn after(&self, expression: Option<&str>, time: WallTime) -> Option<WallTime> {
         let zone = TimeZone::get(&self.time_zone).unwrap_or(TimeZone::UTC);
         let time = Timestamp::from_second(time.0.div_euclid(1000))
@@ -175,6 +188,7 @@ mod tests {
         let schedule = BackupSchedule {
             full: Some("30 2 * * *".to_owned()),
             incremental: None,
+            verify: None,
             time_zone: "Europe/Berlin".to_owned(),
             retention: None,
         };

@@ -161,6 +161,7 @@ fn rows() -> Vec<Row> {
             "failover_consumer_slots",
             "analyze_after_promotion",
             "prewarm_standbys",
+            "discard_unsaved_wal",
         ]
         .map(switch),
     );
@@ -374,7 +375,7 @@ fn rows() -> Vec<Row> {
             vec![json!("61 * * * *"), json!(5), json!([])],
         )
     };
-    rows.extend(["backup.full", "backup.incremental"].map(schedule));
+    rows.extend(["backup.full", "backup.incremental", "backup.verify"].map(schedule));
     rows.extend([
         (
             "pgherd_mode_for_databases",

@@ -92,7 +92,7 @@ impl World {
             to: workload::NEW_VERSION + 1,
             keep: Keep::None,
             check_only: true,
-            drop_slots: false,
+            accepted: Default::default(),
         };
         let (cluster, wall) = (&self.etcd.cluster, self.clocks(0).wall);
         if let Ok(mut next) = plan_operation(cluster, &self.setup.settings, &request, wall)

@@ -187,8 +187,8 @@ pub const SINGLE_USER_LOG: &str = "single_user.log";
 // Backups and the WAL archive
 
 /// The generated `pgbackrest.conf`, which contains the credentials of the repository; pgBackRest's
-/// locks and logs; WAL that is not archived yet; the records of the stanza and of data that a
-/// restore keeps.
+/// locks and logs; WAL that is not archived yet; the records of the stanza, of the last restore test
+/// and of data that a restore keeps.
 pub const BACKUP_DIR: &str = "backup";
 /// The default scratch directory of `pgherd backup verify`.
 pub const VERIFY_DIR: &str = "verify";

@@ -36,6 +36,9 @@ pub struct BackupReport {
     /// The primary has read the repository in this term, so a missing `latest` means none.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_surveyed: bool,
+    /// `None` from a release without scheduled verifications.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verification: Option<Verification>,
 
     /// The agent knows restores without a primary, to the end of the WAL, and corrections.
     pub knows_all_restores: bool,
@@ -47,4 +50,32 @@ pub struct LatestBackup {
     pub label: String,
     pub kind: BackupKind,
     pub finished_at: WallTime,
+}
+
+/// Whether this member is testing a restore, and what it knows of the tests on all members.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Verification {
+    pub is_running: bool,
+    /// When the last scheduled run ended, with any result.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ended_at: Option<WallTime>,
+    /// The last run that passed, whether scheduled or manual.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub passed: Option<PassedVerification>,
+}
+
+/// Ordered by time.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct PassedVerification {
+    pub finished_at: WallTime,
+    /// The duration of the restore and the recovery, without the check of the data.
+    pub recovery_ms: u64,
+}
+
+impl PassedVerification {
+    /// Rounded up.
+    pub const fn recovery_s(&self) -> u64 {
+        self.recovery_ms / 1000 + 1
+    }
 }

@@ -170,6 +170,12 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// The latest test of a backup that has passed on any member that is present.
+    pub fn passed_verification(&self) -> Option<crate::PassedVerification> {
+        let members = self.members.values();
+        members.filter_map(|it| it.verification()?.passed).max()
+    }
+
     pub fn doc_of(&self, member: &MemberName) -> Option<&MemberDoc> {
         Some(&self.members.get(member)?.doc)
     }
@@ -334,7 +340,7 @@ impl Cluster {
     }
     /// The timeline that the last restore of the current system has created. Two keys record it.
     pub fn restored_timeline(&self) -> Option<Timeline> {
-        let committed = self.operation.as_ref().and_then(|it| it.restored);
+        let committed = self.operation.as_ref().and_then(|it| it.restored.as_ref());
         let committed =
             committed.filter(|it| self.initialize == Some(Initialize::Done(it.system_id)));
         let published = self.origin(TimelineCause::Restore).map(|it| it.timeline);

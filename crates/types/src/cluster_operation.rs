@@ -177,7 +177,7 @@ impl ClusterOperation {
             id: self.id,
             plan,
             lineage: self.lineage.clone(),
-            restored: self.restored,
+            restored: self.restored.clone(),
             revision: self.revision,
         }
     }
@@ -238,7 +238,7 @@ pub enum OperationRequest {
         to: u32,
         keep: Keep,
         check_only: bool,
-        drop_slots: bool,
+        accepted: crate::AcceptedLosses,
     },
 
     Restore {

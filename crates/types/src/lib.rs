@@ -83,7 +83,7 @@ pub mod writes;
 
 pub use address::{MEMBER_HEADER, addressee, authority, is_addressee};
 pub use backoff::{Backoff, FailureSeries};
-pub use backup::{BackupKind, BackupReport, LatestBackup};
+pub use backup::{BackupKind, BackupReport, LatestBackup, PassedVerification, Verification};
 pub use callback::CallbackAction;
 pub use checkpoint::CheckpointProgress;
 pub use cluster::{Cluster, ConfigKey, Initialize, LeaderKey, LockEnd, StatusKey, StoreRecovery};
@@ -159,8 +159,8 @@ pub use sync::{
 pub use tags::Tags;
 pub use timeline::{HistoryRow, Timeline, TimelineCause, TimelineOrigin};
 pub use upgrade::{
-    Converted, ShutdownCheckpoint, Upgrade, UpgradePhase, UpgradeRecord, UpgradeStep, UpgradeTask,
-    WaitedFor,
+    AcceptedLosses, Converted, ShutdownCheckpoint, Upgrade, UpgradePhase, UpgradeRecord,
+    UpgradeStep, UpgradeTask, WaitedFor,
 };
 pub use upstream::Upstream;
 pub use virtual_ip::{AddressClaim, AddressClaims, AddressRole, VirtualIp};

@@ -262,6 +262,10 @@ pub struct Member {
 }
 
 impl Member {
+    pub fn verification(&self) -> Option<crate::Verification> {
+        self.doc.backup.as_ref()?.verification
+    }
+
     pub fn replicates_from(&self) -> Option<&str> {
         self.doc.tags.replicatefrom.as_deref()
     }

@@ -160,6 +160,9 @@ pub struct Restore {
     pub without_primary: bool,
     /// Every member keeps its data until the restore is finished, because none is known to work.
     pub keeps_all: bool,
+    /// Without a primary: the members whose WAL was compared. Any other may have later commits.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub compared: Vec<MemberName>,
     /// The restore that this one corrects. It applies again if this one ends before `restoring`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub corrected: Option<Box<Self>>,
@@ -178,10 +181,20 @@ impl Restore {
 
 /// The timeline that the last restore or its revert has created. It is higher than every earlier
 /// one, so a data directory on a lower timeline must never be promoted.
-#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RestoredTimeline {
     pub system_id: SystemId,
     pub timeline: Timeline,
+    /// [`Restore::compared`], if the restore was to keep every commit.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub compared: Vec<MemberName>,
+}
+
+impl RestoredTimeline {
+    /// Whether the restore may lack commits that this member has.
+    pub fn has_overlooked(&self, member: &MemberName) -> bool {
+        !self.compared.is_empty() && !self.compared.contains(member)
+    }
 }
 
 /// Work that needs PostgreSQL to be stopped, and leaves it stopped.

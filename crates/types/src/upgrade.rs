@@ -77,8 +77,8 @@ pub struct Upgrade {
     /// Set if the user maintains `synchronous_standby_names`.
     pub waited_for: Option<WaitedFor>,
     pub check_only: bool,
-    /// Logical slots may be lost.
-    pub drop_slots: bool,
+    #[serde(flatten)]
+    pub accepted: AcceptedLosses,
     /// Set once all checks have passed. Every standby must replay this far before clients are paused.
     pub position: Option<Lsn>,
     /// Set once the old primary has stopped.
@@ -94,6 +94,17 @@ pub struct Upgrade {
     pub estimate_ms: Option<u64>,
     /// How long writes have waited, in milliseconds; `None` if the leader has changed.
     pub paused_ms: Option<u64>,
+}
+
+/// What the operator allows an upgrade to lose or invalidate.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AcceptedLosses {
+    /// Logical slots may be lost.
+    pub drop_slots: bool,
+    /// Indexes may need `REINDEX` afterwards.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reindex_later: bool,
 }
 
 /// A commit waits for `number` of these standbys.
@@ -203,7 +214,7 @@ pub enum UpgradeTask {
         id: u64,
         to: u32,
         is_leader: bool,
-        drop_slots: bool,
+        accepted: AcceptedLosses,
         /// The member from which a standby tests the download, and the URL of its REST API.
         source: Option<(MemberName, String)>,
     },

@@ -49,7 +49,7 @@ async fn find(tools: &Tools<'_>, from: u32, scope: Scope, findings: &mut Finding
     of_member(server, &catalog, findings);
     if scope.is_leader {
         of_primary(&catalog, (from, to), findings);
-        losses::of_cluster(&catalog, (from, to), findings);
+        losses::of_cluster(&catalog, from, scope, findings);
     }
     losses::of_replication(server, &catalog, from, scope, findings);
     subscriptions::check(server, &catalog, from, scope, findings);
@@ -76,7 +76,7 @@ async fn find(tools: &Tools<'_>, from: u32, scope: Scope, findings: &mut Finding
         record.origin_limit = Some(subscriptions::origin_limit(server, &catalog));
         (record.install_user, record.parameters) = (install_user, catalog.parameters.clone())
     })?;
-    let rehearsed = rehearsal::run(tools, &places, &catalog, scope.is_leader, findings);
+    let rehearsed = rehearsal::run(tools, &places, &catalog, scope, findings);
     rehearsal::remove(&places)?;
     rehearsed?;
     if scope.is_leader && findings.errors.is_empty() {

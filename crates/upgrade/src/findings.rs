@@ -1,14 +1,14 @@
 //! The scope and the results of the check, and their size limits.
 
 use pgherd_postgres::process::error::{OperationError, Outcome};
-use pgherd_types::{Error, err};
+use pgherd_types::{AcceptedLosses, Error, err};
 
 /// What a check is for.
 #[derive(Clone, Copy)]
 pub(super) struct Scope {
     pub to: u32,
     pub is_leader: bool,
-    pub drop_slots: bool,
+    pub accepted: AcceptedLosses,
 }
 
 /// The findings are published in the member key, which has a limited size.

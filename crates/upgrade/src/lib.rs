@@ -89,7 +89,7 @@ pub async fn run_upgrade_task(
             id,
             to,
             is_leader,
-            drop_slots,
+            accepted,
             ..
         } => {
             check::run(
@@ -98,7 +98,7 @@ pub async fn run_upgrade_task(
                 findings::Scope {
                     to,
                     is_leader,
-                    drop_slots,
+                    accepted,
                 },
                 download_error,
                 control,

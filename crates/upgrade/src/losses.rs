@@ -53,7 +53,7 @@ pub(super) fn of_replication(
             } else {
                 "on a standby".to_owned()
             };
-            match scope.drop_slots {
+            match scope.accepted.drop_slots {
                 true => findings.notes.push(err!(
                     "logical slot {name} will be lost, and its consumer must be synchronized again"
                 )),
@@ -73,7 +73,8 @@ pub(super) fn of_replication(
 }
 
 /// The same on every member, so only the primary reports it.
-pub(super) fn of_cluster(catalog: &Catalog, (from, to): (u32, u32), findings: &mut Findings) {
+pub(super) fn of_cluster(catalog: &Catalog, from: u32, scope: Scope, findings: &mut Findings) {
+    let to = scope.to;
     if catalog.setting("archive_mode") != "off" {
         findings.notes.push(err!("take a new base backup after the upgrade; older backups and WAL cannot restore the new version"));
     }
@@ -87,10 +88,22 @@ pub(super) fn of_cluster(catalog: &Catalog, (from, to): (u32, u32), findings: &m
     }
     let indexes = &catalog.text_search_indexes;
     if (from + 1..=to).contains(&TEXT_SEARCH_PROVIDER_SINCE) && !indexes.is_empty() {
-        findings.notes.push(err!(
-            "PostgreSQL {to} applies the database's collation provider to text search; run REINDEX after the upgrade for {}",
-            listed(indexes)
-        ));
+        let cause =
+            format!("PostgreSQL {to} applies the database's collation provider to text search");
+        of_indexes(&cause, indexes, scope, findings);
+    }
+}
+
+fn of_indexes(cause: &str, indexes: &[String], scope: Scope, findings: &mut Findings) {
+    let text = err!(
+        "{cause}, so queries can return wrong results until REINDEX has run for {}",
+        listed(indexes)
+    );
+    match scope.accepted.reindex_later {
+        true => findings.notes.push(text),
+        false => findings.errors.push(text.with_hint(
+            "use --reindex-later, and rebuild these indexes directly after the upgrade",
+        )),
     }
 }
 
@@ -107,7 +120,12 @@ pub(super) fn collation_commands(collations: &[Collation]) -> impl Iterator<Item
 }
 
 /// `output` is that of those commands.
-pub(super) fn of_collations(collations: &[Collation], output: &str, findings: &mut Findings) {
+pub(super) fn of_collations(
+    collations: &[Collation],
+    output: &str,
+    scope: Scope,
+    findings: &mut Findings,
+) {
     for (number, collation) in collations.iter().enumerate() {
         let label = format!("{VERSION_LABEL} {number}:");
         let line = output.lines().find_map(|it| it.trim().strip_prefix(&label));
@@ -117,13 +135,15 @@ pub(super) fn of_collations(collations: &[Collation], output: &str, findings: &m
             collation.locale
         );
         match line.map(|it| it.trim_matches([' ', '|'])) {
-            None => findings.errors.push(err!("the new version does not support {name}", hint = "install the locale, or a build that supports its provider")),
-            Some(new) if new.is_empty() || new == collation.version => {}
-            Some(new) => findings.notes.push(err!(
-                "{name} changes from version {} to {new}, so queries can return wrong results until REINDEX has run for {}",
-                collation.version,
-                listed(&collation.indexes)
+            None => findings.errors.push(err!(
+                "the new version does not support {name}",
+                hint = "install the locale, or a build that supports its provider"
             )),
+            Some(new) if new.is_empty() || new == collation.version => {}
+            Some(new) => {
+                let cause = format!("{name} changes from version {} to {new}", collation.version);
+                of_indexes(&cause, &collation.indexes, scope, findings);
+            }
         }
     }
 }
@@ -142,7 +162,16 @@ mod tests {
         });
         let output = " version of collation 0: | 153.128\n version of collation 1: | 153.120\n";
         let mut findings = Findings::default();
-        of_collations(&collations, output, &mut findings);
+        let accepted = pgherd_types::AcceptedLosses {
+            drop_slots: false,
+            reindex_later: true,
+        };
+        let scope = Scope {
+            to: 18,
+            is_leader: true,
+            accepted,
+        };
+        of_collations(&collations, output, scope, &mut findings);
         assert!(
             matches!(&findings.notes[..], [it] if it.to_string().ends_with("for shop.public.de_idx"))
         );

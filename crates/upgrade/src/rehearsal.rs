@@ -5,7 +5,7 @@
 //! library, a standby would stream, but fail after its promotion.
 
 use super::catalog::Catalog;
-use super::findings::Findings;
+use super::findings::{Findings, Scope};
 use super::places::{Places, create_dir};
 use super::record::Record;
 use super::tools::{PORT, Sandbox, Tools};
@@ -39,7 +39,7 @@ pub(super) fn run(
     tools: &Tools<'_>,
     places: &Places,
     catalog: &Catalog,
-    is_leader: bool,
+    scope: Scope,
     findings: &mut Findings,
 ) -> Outcome<()> {
     let mut record = Record::read(tools.server)?;
@@ -76,7 +76,7 @@ pub(super) fn run(
         .collect();
     let output = run_psql(tools, &record, to, &tried, "", &commands)?.stderr;
     let (loading, versions) = output.split_once(LOADED).unwrap_or((&output, ""));
-    losses::of_collations(&catalog.collations, versions, findings);
+    losses::of_collations(&catalog.collations, versions, scope, findings);
     findings.errors.extend(errors_in(loading).map(|it| {
         err!(
             "PostgreSQL {to} lacks a library: {it}",
@@ -84,7 +84,7 @@ pub(super) fn run(
         )
     }));
     findings.check(trial_start::run(tools, places, &record, &tried))?;
-    if !is_leader {
+    if !scope.is_leader {
         return Ok(());
     }
     initdb(to, &new)?;

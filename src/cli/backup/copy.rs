@@ -7,50 +7,36 @@ use crate::cli::session::Session;
 use pgherd_agent::wire::postgres_options;
 use pgherd_api::requests::BackupRequestKind;
 use pgherd_api_client::printable;
-use pgherd_backup::{CopyRequest, RecoveredCopy};
-use pgherd_postgres::repository::results::RecordedFailure;
+use pgherd_backup::{CopyRequest, RecoveredCopy, Verified, verify_backup};
 use pgherd_postgres::{OperationControl, PostgresOptions, state_dir_for};
-use pgherd_state_file::names;
 use pgherd_types::{Error, RestoreTarget, WallTime, err};
-use std::cell::Cell;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-/// The server of `verify` has only a socket in its own directory, so any port is free.
-const VERIFY_PORT: u16 = 5432;
 /// Most targets are archived already, so a slow archiver must not delay the copy for long.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub async fn verify(session: &Session<'_>, scope: &str, scratch: Option<&Path>) -> Outcome {
-    let (options, began_at) = (local_options(session, scope)?, Instant::now());
-    let default =
-        state_dir_for(&options.data_dir, options.state_dir.as_deref()).join(names::VERIFY_DIR);
-    let place = (absolute(scratch.unwrap_or(&default))?, VERIFY_PORT);
-    let (recovered_in, was_checked) = recover(
-        session,
-        (scope, options),
-        place,
-        None,
-        move |copy, report| {
-            let recovered_in = began_at.elapsed();
-            report("checking tables and indexes".to_owned());
-            Ok((recovered_in, copy.check()?))
-        },
-    )
-    .await?;
-    let check = match was_checked {
-        true => format!(
-            "pg_amcheck found no corruption in {} s",
-            (began_at.elapsed() - recovered_in).as_secs() + 1
-        ),
-        false => "the data was not checked, because pg_amcheck needs PostgreSQL 14".to_owned(),
+    let options = local_options(session, scope)?;
+    let dir = absolute(scratch.unwrap_or(&options.verify_dir()))?;
+    let complete_until = archive_current_wal(session, scope, &options).await;
+    let verified = with_progress(session, move |control, report| {
+        verify_backup(&options, &dir, complete_until, control, report)
+    });
+    let (result, checked_in) = match verified.await? {
+        Verified::Passed { result, checked_in } => (result, checked_in),
+        Verified::Failed(cause) | Verified::Skipped(cause) => return Err(cause.into()),
+    };
+    let check = match checked_in {
+        Some(took) => format!("pg_amcheck found no corruption in {} s", took.as_secs() + 1),
+        None => "the data was not checked, because pg_amcheck needs PostgreSQL 14".to_owned(),
     };
     session.console.print(format!(
         "The backup was restored and recovered in {} s; {check}.",
-        recovered_in.as_secs() + 1
+        result.recovery_s()
     ))?;
     Ok(Verdict::Done)
 }
@@ -73,14 +59,22 @@ pub async fn serve(
         options.user_of(&options.superuser),
         options.program("pg_ctl"),
     );
-    recover(
-        session,
-        (scope, options),
-        (dir.clone(), port),
-        Some(target),
-        |copy, _| copy.serve(),
-    )
-    .await?;
+    let (complete_until, own_dir) = (
+        archive_current_wal(session, scope, &options).await,
+        dir.clone(),
+    );
+    let served = with_progress(session, move |control, report| {
+        let request = CopyRequest {
+            options: &options,
+            dir: &own_dir,
+            port,
+            target: &target,
+            complete_until,
+            is_temporary: false,
+        };
+        RecoveredCopy::create(&request, control, report)?.serve()
+    });
+    served.await?.map_err(Error::from)?;
     let (dir, pg_ctl) = (dir.display(), pg_ctl.display());
     session.console.print(format!(
         "A read-only server is running. Connect to it, and remove it when you are done:\n\n    \
@@ -120,7 +114,12 @@ fn local_options(session: &Session<'_>, scope: &str) -> Result<PostgresOptions, 
 }
 
 /// Without a primary, the archive is used as it is.
-async fn archive_current_wal(session: &Session<'_>, scope: &str) -> Option<WallTime> {
+async fn archive_current_wal(
+    session: &Session<'_>,
+    scope: &str,
+    options: &PostgresOptions,
+) -> Option<WallTime> {
+    options.backup.as_ref()?;
     let asked_at = pgherd_clock::wall();
     let archived = async {
         request(
@@ -154,20 +153,11 @@ impl Drop for Work {
     }
 }
 
-/// Without a target, the copy is a temporary one of the latest state.
-async fn recover<T: Send + 'static>(
+/// Runs `work` on a thread, and prints the lines that it reports.
+async fn with_progress<T: Send + 'static>(
     session: &Session<'_>,
-    (scope, options): (&str, PostgresOptions),
-    (dir, port): (PathBuf, u16),
-    target: Option<RestoreTarget>,
-    then: impl FnOnce(RecoveredCopy<'_>, &dyn Fn(String)) -> pgherd_postgres::Outcome<T>
-    + Send
-    + 'static,
+    work: impl FnOnce(&OperationControl, &dyn Fn(String)) -> T + Send + 'static,
 ) -> Result<T, Stop> {
-    let complete_until = match options.backup {
-        Some(_) => archive_current_wal(session, scope).await,
-        None => None,
-    };
     let (steps, mut lines) = tokio::sync::mpsc::channel(8);
     let (done, result) = tokio::sync::oneshot::channel();
     let control = Arc::new(OperationControl::new(None));
@@ -175,31 +165,7 @@ async fn recover<T: Send + 'static>(
     let thread = std::thread::spawn(move || {
         // The member's own server shares the machine with the copy.
         pgherd_process::lower_thread_priority();
-        let request = CopyRequest {
-            options: &options,
-            dir: &dir,
-            port,
-            is_temporary: target.is_none(),
-            target: &target.unwrap_or_default(),
-            complete_until,
-        };
-        let has_begun = Cell::new(false);
-        let report = |line| {
-            has_begun.set(true);
-            drop(steps.try_send(line));
-        };
-        let result =
-            RecoveredCopy::create(&request, &own, &report).and_then(|copy| then(copy, &report));
-        // A refused or cancelled run shows nothing about the backup.
-        if request.is_temporary && has_begun.get() && own.check_cancelled().is_ok() {
-            let failure = result.as_ref().err().cloned().map(Error::from);
-            if let Err(cause) = RecordedFailure::Verification.set(&options, failure.as_ref()) {
-                report(format!(
-                    "warning: pgherd status will not show this result: {cause}"
-                ));
-            }
-        }
-        drop(done.send(result));
+        drop(done.send(work(&own, &|line| drop(steps.try_send(line)))));
     });
     let _work = Work(control, Some(thread));
     let (progress, mut step) = (
@@ -216,8 +182,6 @@ async fn recover<T: Send + 'static>(
             Err(_) => progress.remind(&step),
         }
     }
-    let result = result
-        .await
-        .map_err(|_| err!("the recovery has terminated unexpectedly"))?;
-    result.map_err(|e| Stop::Error(Error::from(e)))
+    let result = result.await;
+    result.map_err(|_| err!("the recovery has terminated unexpectedly").into())
 }

@@ -42,7 +42,10 @@ fn request(fields: &Map<String, Value>) -> Result<OperationRequest, Response> {
             _ => Err(bad("action must be abort, confirm or revert")),
         };
     }
-    reject_unknown(fields, &["to", "keep", "check", "drop_slots"])?;
+    reject_unknown(
+        fields,
+        &["to", "keep", "check", "drop_slots", "reindex_later"],
+    )?;
     let to = fields
         .get("to")
         .and_then(Value::as_u64)
@@ -54,7 +57,10 @@ fn request(fields: &Map<String, Value>) -> Result<OperationRequest, Response> {
         to,
         keep: keep(fields)?,
         check_only: flag(fields, "check")?,
-        drop_slots: flag(fields, "drop_slots")?,
+        accepted: pgherd_types::AcceptedLosses {
+            drop_slots: flag(fields, "drop_slots")?,
+            reindex_later: flag(fields, "reindex_later")?,
+        },
     })
 }
 
@@ -73,7 +79,7 @@ mod tests {
             to: 18,
             keep: Keep::None,
             check_only: true,
-            drop_slots: false,
+            accepted: Default::default(),
         };
         assert_eq!(
             request(json!({"to": 18, "keep": "none", "check": true})),

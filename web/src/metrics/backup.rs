@@ -26,6 +26,17 @@ pub fn put(page: &mut Page, status: &NodeStatus) {
         "On the primary, the earliest time from which every point can be restored, in seconds since the epoch.",
         report.recoverable_from.map(seconds),
     );
+    let passed = cluster.passed_verification();
+    page.gauges(
+        "pgherd_backup_verified_seconds",
+        "When a restore test last passed on any member, in seconds since the epoch.",
+        passed.map(|it| seconds(it.finished_at)),
+    );
+    page.gauges(
+        "pgherd_backup_verified_recovery_seconds",
+        "How long the restore and the recovery took in that test.",
+        passed.map(|it| (vec![], it.recovery_ms as f64 / 1000.0)),
+    );
     page.flag(
         "pgherd_backup_running",
         "Value is 1 while this node takes a backup.",

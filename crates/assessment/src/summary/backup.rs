@@ -24,9 +24,10 @@ pub fn verdict(cluster: &Cluster, conditions: &[Reported]) -> Option<Verdict> {
         (Some(latest), Some(from), _) => (
             Answer::Yes,
             format!(
-                "recoverable from {}; the latest backup finished at {}",
+                "recoverable from {}; the latest backup finished at {}{}",
                 timestamp(from),
-                timestamp(latest.finished_at)
+                timestamp(latest.finished_at),
+                last_test(cluster).unwrap_or_default()
             ),
         ),
         (Some(_), None, _) => (
@@ -50,4 +51,13 @@ pub fn verdict(cluster: &Cluster, conditions: &[Reported]) -> Option<Verdict> {
         ),
     };
     Some(Verdict::new(level, answer, text))
+}
+
+fn last_test(cluster: &Cluster) -> Option<String> {
+    let passed = cluster.passed_verification()?;
+    Some(format!(
+        "; a restore test passed at {}, and its recovery took {} s",
+        timestamp(passed.finished_at),
+        passed.recovery_s()
+    ))
 }

@@ -75,7 +75,7 @@ fn the_leader_waits_for_the_check_of_a_standby_while_it_runs() {
         id: 1,
         to: 18,
         is_leader: false,
-        drop_slots: false,
+        accepted: Default::default(),
         source: None,
     };
     assert_eq!(advanced_s(Some(check)), Some(60));

@@ -22,11 +22,11 @@ pub fn plan(
             to,
             keep,
             check_only,
-            drop_slots,
+            accepted,
         } => Plan::Upgrade(upgrade::request::begin(
             cluster,
             settings,
-            (*to, keep, *check_only, *drop_slots),
+            (*to, keep, *check_only, *accepted),
         )?),
         OperationRequest::Restore {
             target,
@@ -65,7 +65,10 @@ pub fn plan(
         id,
         plan,
         lineage: upgrade::lineage(cluster),
-        restored: cluster.operation.as_ref().and_then(|it| it.restored),
+        restored: cluster
+            .operation
+            .as_ref()
+            .and_then(|it| it.restored.clone()),
         revision: cluster.operation_revision,
     })
 }

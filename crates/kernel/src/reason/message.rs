@@ -607,9 +607,9 @@ impl Reason {
             Self::Upgrading { step } => err!("major upgrade: {step}"),
             Self::PointInTimeRecovery { step } => err!("restore: {step}"),
             Self::DataPrecedesRestore => err!(
-                "the data directory is from before a restore, and the operation key no longer \
-                 shows whether it is needed",
-                hint = "to discard the data, run pgherd reinit"
+                "the data directory is from before a restore, and may be the only copy of commits \
+                 that are still needed",
+                hint = "save any data you need, then run pgherd reinit"
             ),
             Self::KeepsPreviousData => {
                 err!("keeping the previous data until pgherd restore --finish or --revert")

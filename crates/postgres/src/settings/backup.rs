@@ -267,6 +267,10 @@ impl PostgresOptions {
         self.state_dir().join(names::BACKUP_DIR)
     }
 
+    pub fn verify_dir(&self) -> PathBuf {
+        self.state_dir().join(names::VERIFY_DIR)
+    }
+
     /// Names the stanza that is known to have existed.
     pub fn known_stanza_file(&self) -> PathBuf {
         self.backup_dir().join("known_stanza")

@@ -357,7 +357,7 @@ fn upgrade(rng: &mut Rng, setup: &Setup) -> (Workload, Vec<Moment>) {
         to: NEW_VERSION,
         keep,
         check_only,
-        drop_slots: false,
+        accepted: Default::default(),
     };
     (Workload::new(request, ending), moments)
 }

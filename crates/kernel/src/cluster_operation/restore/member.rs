@@ -75,10 +75,12 @@ fn retire_outdated_data(view: &View, cluster: &Cluster, now: Instant) -> Option<
     });
     // A clone from an older backup is still replaying towards the restored timeline.
     let is_outdated = (precedes_restore(view) || was_damaged) && !view.lineage.has_cloned();
-    is_outdated.then(|| match committed {
-        Some(_) => abandon_data(view, ViewUpdate::ReinitializationFromLeader, reason, now),
-        // The key was lost, so this may be the data that was kept for a revert.
-        None => step_down(view, reason, now).unwrap_or(Verdict::hold(Reason::DataPrecedesRestore)),
+    is_outdated.then(|| match committed.and_then(|it| it.restored.as_ref()) {
+        Some(restored) if !restored.has_overlooked(&view.me.name) => {
+            abandon_data(view, ViewUpdate::ReinitializationFromLeader, reason, now)
+        }
+        // This may be the only copy of later commits or, if the key was lost, the data for a revert.
+        _ => step_down(view, reason, now).unwrap_or(Verdict::hold(Reason::DataPrecedesRestore)),
     })
 }
 

@@ -13,6 +13,7 @@ use crate::state::cluster_operation::RestoreCheck;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec;
+use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
     Bound, Cluster, ClusterOperation, DcsWrite, Error, Instant, MemberName, Operation,
@@ -382,9 +383,14 @@ fn commit(
         phase,
         ..restore.clone()
     });
+    let keeps_every_commit = restore.keeps_all && restore.target.end == RecoveryEnd::Latest;
     let restored = Some(RestoredTimeline {
         system_id: result.system_id,
         timeline: result.timeline,
+        compared: match keeps_every_commit {
+            true => restore.compared.clone(),
+            false => Vec::new(),
+        },
     });
     let sync = cluster.sync.revision().map(|revision| SyncWrite {
         leader: view.me.name.clone(),

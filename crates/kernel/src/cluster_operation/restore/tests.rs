@@ -32,6 +32,7 @@ fn restoring(case: Case, (leader, kept): (&str, &str), phase: RestorePhase) -> C
         restored: is_committed.then_some(RestoredTimeline {
             system_id: SYSTEM,
             timeline: RESTORED,
+            compared: Vec::new(),
         }),
         revision: Some(Revision::new(3)),
     };
@@ -269,6 +270,21 @@ fn damage_after_a_finished_restore_is_left_to_the_operator() {
         "KeepsPreviousData",
     );
     check(damaged(RestorePhase::Done), "Hold", "DataUnusable");
+}
+
+#[test]
+fn a_member_whose_wal_was_not_compared_keeps_its_data_after_a_restore_of_all_commits() {
+    let is_kept = |phase, compared: &'static str| {
+        let case = without_primary(replica().stopped(), RestorePhase::Done).with_cluster(|c| {
+            let restored = c.operation.as_mut().unwrap().restored.as_mut().unwrap();
+            restored.compared = vec![compared.into()];
+        });
+        let (view, now) = changed(case, |it| it.phase = phase).build();
+        crate::decide(&view, now).reason == crate::Reason::DataPrecedesRestore
+    };
+    assert!(is_kept(RestorePhase::Done, "b"));
+    assert!(is_kept(RestorePhase::Checked, "b"), "a later operation");
+    assert!(!is_kept(RestorePhase::Done, "a"));
 }
 
 #[test]

@@ -6,6 +6,7 @@
 
 use crate::View;
 use crate::state::cluster_operation::RestoreCheck;
+use alloc::collections::BTreeSet;
 use core::time::Duration;
 use pgherd_types::{
     Cluster, Error, Initialize, Instant, MemberProgress, Restore, RestorePhase, Stage, err,
@@ -126,6 +127,11 @@ pub(super) fn advance(view: &View, cluster: &Cluster, restore: &Restore) -> Opti
         leader: view.me.name.clone(),
         findings: obstacle.is_none().then(|| findings.clone()),
         shutdown: findings.wal_end,
+        compared: {
+            let earlier = restore.corrected.iter().flat_map(|it| &it.compared);
+            let all = BTreeSet::from_iter(cluster.members.keys().chain(earlier));
+            all.into_iter().cloned().collect()
+        },
         errors: obstacle.into_iter().collect(),
         ..restore.clone()
     })

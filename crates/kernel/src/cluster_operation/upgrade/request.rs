@@ -5,7 +5,8 @@ use crate::cluster_operation::preconditions::leader_for_new;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 use pgherd_types::{
-    Cluster, Ending, Keep, Result, Settings, Stage, Upgrade, UpgradePhase, bail, err,
+    AcceptedLosses, Cluster, Ending, Keep, Result, Settings, Stage, Upgrade, UpgradePhase, bail,
+    err,
 };
 
 const CONTINUES: &str = "the upgrade is committed, and continues automatically once the errors \
@@ -14,7 +15,7 @@ const CONTINUES: &str = "the upgrade is committed, and continues automatically o
 pub(crate) fn begin(
     cluster: &Cluster,
     settings: &Settings,
-    (to, keep, check_only, drop_slots): (u32, &Keep, bool, bool),
+    (to, keep, check_only, accepted): (u32, &Keep, bool, AcceptedLosses),
 ) -> Result<Upgrade> {
     let leader = leader_for_new(cluster)?;
     let standbys = cluster.other_members(&leader.name);
@@ -24,7 +25,7 @@ pub(crate) fn begin(
         standbys: standbys.map(|member| member.name.clone()).collect(),
         keeps_by_default: *keep == Keep::Default,
         check_only,
-        drop_slots,
+        accepted,
         ..Upgrade::default()
     };
     keep::plan(cluster, settings, upgrade, keep)

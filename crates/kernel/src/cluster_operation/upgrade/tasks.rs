@@ -44,11 +44,8 @@ pub(crate) fn due_task(view: &View, cluster: &Cluster, now: Instant) -> Option<U
         _ if record.id != 0 => phase.is_none().then_some(UpgradeTask::Discard),
         _ => {
             let (id, upgrade) = active.filter(|(_, it)| it.phase == UpgradePhase::Checking)?;
-            let (to, drop_slots, is_leader) = (
-                upgrade.to,
-                upgrade.drop_slots,
-                upgrade.leader == view.me.name,
-            );
+            let (to, accepted, is_leader) =
+                (upgrade.to, upgrade.accepted, upgrade.leader == view.me.name);
             // A leader that reports no readiness runs a release without the test download.
             let source = match is_leader {
                 true => None,
@@ -65,7 +62,7 @@ pub(crate) fn due_task(view: &View, cluster: &Cluster, now: Instant) -> Option<U
                 id,
                 to,
                 is_leader,
-                drop_slots,
+                accepted,
             })
         }
     }

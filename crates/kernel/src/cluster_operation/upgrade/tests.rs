@@ -331,7 +331,7 @@ fn planned(mut case: Case, keep: Keep) -> Result<Upgrade> {
         to: 18,
         keep,
         check_only: false,
-        drop_slots: false,
+        accepted: Default::default(),
     };
     let (view, _) = case.build();
     let operation = plan(
