@@ -71,6 +71,26 @@ impl World {
         if self.setup.random_failures && self.setup.seed % 2 == 1 {
             self.replace_ended_upgrade();
         }
+        self.reinitialize_overlooked_members();
+    }
+
+    /// A member that has missed a restore without a primary keeps its data until an operator gives
+    /// it up. This operator follows the hint.
+    fn reinitialize_overlooked_members(&mut self) {
+        let operation = self.etcd.cluster.operation.as_ref();
+        let Some(restored) = operation.and_then(|it| it.restored.clone()) else {
+            return;
+        };
+        for n in 0..self.nodes.len() {
+            let node = &self.nodes[n];
+            let reason = node.agent.as_ref().and_then(|it| it.reason.as_ref());
+            if restored.has_overlooked(&node.me.name)
+                && reason == Some(&pgherd_kernel::Reason::DataPrecedesRestore)
+                && self.request_reinitialize(n)
+            {
+                self.trace.count("happened:overlooked member reinitialized");
+            }
+        }
     }
 
     /// The ending is due again once the restore is unconfirmed for the second time.
