@@ -58,6 +58,7 @@ pub use pgherd_kernel::{Me, Unmanaged};
 use pgherd_kernel::{Node, RecordedVote, Records, Startup};
 use pgherd_managed_store::Link;
 use pgherd_messages::api_requests::Requests;
+use pgherd_messages::backup_keeper::FinishBackups;
 use pgherd_messages::callbacks::FinishCallbacks;
 use pgherd_messages::coordinator::{
     CertificatesChanged, LocalChanged, PoolersChanged, ShutdownRequested,
@@ -125,6 +126,7 @@ pub struct RunningNode {
     pub finish_callbacks: Recipient<FinishCallbacks>,
     /// Resumes all PgBouncers after the shutdown.
     pub finish_poolers: Recipient<FinishPoolers>,
+    pub finish_backups: Option<Recipient<FinishBackups>>,
     pub pgbouncer: PgbouncerRecipients,
     pub rotator: Recipient<RotatorCommand>,
     pub threads: Vec<Arbiter>,
@@ -328,6 +330,7 @@ pub fn start(parts: NodeParts) -> RunningNode {
         requests,
         finish_callbacks,
         finish_poolers,
+        finish_backups: backups.as_ref().map(to),
         pgbouncer,
         rotator: rotator.recipient(),
         threads,

@@ -85,7 +85,8 @@ def test_a_member_that_missed_a_restore_without_a_primary_keeps_its_later_commit
         assert table.exists()
         # This replaces the operation in the DCS.
         cluster.run(*LATEST, "--check", "--keep", "none")
-        former.wait_for_lease_renewals(2)
+        decisions = former.log().count("only copy of commits")
+        wait_until("the member has decided again", lambda: former.log().count("only copy of commits") > decisions + 1 or not table.exists())
         cluster.wait_for_status(former.name, "only copy of commits", "pgherd reinit")
         assert table.exists()
         cluster.run("reinit", cluster.scope, former.name, "--force")

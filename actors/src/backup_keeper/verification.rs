@@ -9,13 +9,15 @@ use crate::mailbox;
 use actix::prelude::*;
 use pgherd_backup::{Verified, remove_abandoned_copy, verify_backup};
 use pgherd_clock::wall;
+use pgherd_messages::backup_keeper::FinishBackups;
 use pgherd_postgres::OperationControl;
 use pgherd_types::{
     Cluster, Error, Member, MemberName, NodeStatus, PassedVerification, SyncName, Verification,
     WallTime,
 };
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// How long an agent that exits waits for the removal of the copy. Its next start removes the rest.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,6 +25,7 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(super) struct Verifier {
     run: Option<Run>,
+    is_exiting: bool,
     ended_at: Option<WallTime>,
     /// When and why this member's last scheduled run was skipped.
     pub skipped: Option<(WallTime, Error)>,
@@ -33,15 +36,8 @@ struct Run {
     duty: Duty,
     control: Arc<OperationControl>,
     is_interrupted: bool,
-    /// Disconnected once the thread has removed the copy.
-    finished: mpsc::Receiver<()>,
-}
-
-impl Drop for Run {
-    fn drop(&mut self) {
-        self.control.cancel();
-        let _ = self.finished.recv_timeout(CLEANUP_TIMEOUT);
-    }
+    /// Closed once the thread has removed the copy.
+    finished: watch::Receiver<()>,
 }
 
 impl Verifier {
@@ -109,7 +105,8 @@ impl BackupKeeper {
         }
         let passed_at = self.verifier.passed.map(|it| it.finished_at);
         (self.verifier.skipped).take_if(|(at, _)| !is_enabled || passed_at > Some(*at));
-        let cluster = calm_cluster(status).filter(|_| is_enabled && self.duty != Duty::None);
+        let may_run = is_enabled && self.duty != Duty::None && !self.verifier.is_exiting;
+        let cluster = calm_cluster(status).filter(|_| may_run);
         if let Some(run) = &mut self.verifier.run {
             run.is_interrupted |= cluster.is_none() || run.duty != self.duty;
             if run.is_interrupted {
@@ -138,7 +135,7 @@ impl BackupKeeper {
     fn begin_verification(&mut self, ctx: &mut Context<Self>) {
         log::info!("testing a restore of the latest backup");
         let (options, control) = (self.server.current(), Arc::new(OperationControl::new(None)));
-        let (running, finished) = mpsc::channel();
+        let (running, finished) = watch::channel(());
         self.verifier.run = Some(Run {
             duty: self.duty,
             control: control.clone(),
@@ -173,5 +170,19 @@ impl BackupKeeper {
                 log::warn!("could not remove the copy of an earlier restore test: {cause}");
             }
         });
+    }
+}
+
+impl Handler<FinishBackups> for BackupKeeper {
+    type Result = ResponseFuture<()>;
+    fn handle(&mut self, _: FinishBackups, ctx: &mut Self::Context) -> Self::Result {
+        self.verifier.is_exiting = true;
+        self.watch_verification(&self.status.load_full(), ctx);
+        let finished = self.verifier.run.as_ref().map(|it| it.finished.clone());
+        Box::pin(async move {
+            if let Some(mut finished) = finished {
+                let _ = tokio::time::timeout(CLEANUP_TIMEOUT, finished.changed()).await;
+            }
+        })
     }
 }

@@ -33,6 +33,7 @@ use pgherd_actors::wiring::{self, NodeParts, Peers, Refusal, RunningNode, Shared
 use pgherd_actors::{peer_access, start_up, store_manager};
 use pgherd_dcs::DcsOptions;
 use pgherd_managed_store::{Link, Supervisor};
+use pgherd_messages::backup_keeper::FinishBackups;
 use pgherd_messages::callbacks::FinishCallbacks;
 use pgherd_messages::coordinator::ShutdownRequested;
 use pgherd_messages::events::EventFeed;
@@ -280,6 +281,7 @@ async fn serve(
         requests,
         finish_callbacks,
         finish_poolers,
+        finish_backups,
         pgbouncer,
         rotator,
         threads,
@@ -370,6 +372,9 @@ async fn serve(
             timeout: SCRIPTS_TIMEOUT,
         })
         .await;
+    if let Some(backups) = finish_backups {
+        let _ = backups.send(FinishBackups).await;
+    }
     if status.leader_until.is_some() && !server_remains {
         tokio::time::sleep(API_LINGER_TIME.saturating_sub(requested_at.elapsed())).await;
     }

@@ -27,3 +27,9 @@ pub enum RequestBackup {
     /// Makes this cluster the owner of the stanza.
     TakeOver,
 }
+
+/// The agent is about to exit. The reply follows once the copy of a restore test is removed, or after
+/// a few seconds.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct FinishBackups;
