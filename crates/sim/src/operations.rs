@@ -82,10 +82,14 @@ impl World {
             return;
         };
         for n in 0..self.nodes.len() {
-            let node = &self.nodes[n];
-            let reason = node.agent.as_ref().and_then(|it| it.reason.as_ref());
-            if restored.has_overlooked(&node.me.name)
-                && reason == Some(&pgherd_kernel::Reason::DataPrecedesRestore)
+            let name = &self.nodes[n].me.name;
+            let trouble = self
+                .etcd
+                .cluster
+                .doc_of(name)
+                .and_then(|it| it.trouble.as_ref());
+            if restored.has_overlooked(name)
+                && trouble.is_some_and(|it| it.to_string().contains("pgherd reinit"))
                 && self.request_reinitialize(n)
             {
                 self.trace.count("happened:overlooked member reinitialized");
