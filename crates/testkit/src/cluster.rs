@@ -302,7 +302,8 @@ log:
 
     /// The names of the standbys that stream from this node.
     pub fn streaming_from(&self, node: usize) -> Option<Vec<String>> {
-        let text = "SELECT application_name FROM pg_stat_replication WHERE state = 'streaming'";
+        let text =
+            "SELECT application_name FROM pg_stat_replication WHERE state = 'streaming' ORDER BY 1";
         let shown = self.nodes[node].try_sql(text).ok()?;
         let member = |shown: &String| {
             let is_it = |node: &&Node| {
