@@ -69,6 +69,8 @@ pub struct ServerHistory {
     commits_wait: bool,
     is_suspended: bool,
     resumed_at: Option<Instant>,
+    /// When the last observation arrived. Its own time is that of its beginning.
+    pub observation_ended_at: Option<Instant>,
 }
 
 impl ServerHistory {

@@ -70,7 +70,7 @@ impl View {
             Observation::ReleaseRefused(cause) => self.release_refused(&cause, now),
             Observation::Written(write) => self.written(&write, now),
             Observation::WriteRefused(write, cause) => self.write_refused(&write, &cause, now),
-            Observation::Postgres(state) => self.postgres_observed(state),
+            Observation::Postgres(state) => self.postgres_observed(state, now),
             Observation::Promoted(promotion) => self.promoted(promotion),
             Observation::Peers { round, reports } => self.peers_responded(round, reports, now),
             Observation::OperationFinished { id, end } => self.operation_finished(id, end, now),

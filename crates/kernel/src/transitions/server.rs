@@ -15,7 +15,25 @@ use pgherd_types::{
 };
 
 impl View {
-    pub(super) fn postgres_observed(&mut self, state: Arc<PostgresState>) {
+    /// Several tasks observe PostgreSQL. If two observations overlap, the one that began later may
+    /// have queried first, and its lower position would look like a loss of WAL.
+    fn keep_flush_position(&self, state: &mut Arc<PostgresState>) {
+        let overlaps = Some(state.observed_at) < self.server.observation_ended_at;
+        let Some(known) = self.serving().filter(|it| overlaps && !it.in_recovery) else {
+            return;
+        };
+        let is_behind = |it: &RunningServer| {
+            !it.in_recovery && it.position().is_some_and(|end| end < known.flushed)
+        };
+        if state.serving().is_some_and(is_behind)
+            && let Server::Running(primary) | Server::Refusing(primary) =
+                &mut Arc::make_mut(state).server
+        {
+            primary.flushed = known.flushed;
+        }
+    }
+
+    pub(super) fn postgres_observed(&mut self, mut state: Arc<PostgresState>, now: Instant) {
         let at = state.observed_at;
         if self.postgres.is_newer_than(at)
             || self.shows_private_server(&state)
@@ -23,6 +41,8 @@ impl View {
         {
             return;
         }
+        self.keep_flush_position(&mut state);
+        self.server.observation_ended_at = Some(now);
         match &state.server {
             Server::Running(running) | Server::Refusing(running) | Server::WarmStandby(running) => {
                 self.server_serves(running, at)

@@ -203,3 +203,25 @@ fn a_promotion_that_ended_below_the_elected_position_is_not_repeated() {
     check(after_promotion_to(1200), "Hold", "WalLost");
     check(after_promotion_to(5200), "Probe", "AskingPeers");
 }
+
+#[test]
+fn overlapping_observations_do_not_look_like_a_loss_of_wal() {
+    let is_lost = |delay_ms| {
+        let (mut view, mut now) = published(primary(), 5000).build();
+        let (first_began, step) = (now.mono, core::time::Duration::from_millis);
+        for (began_ms, flushed, received_ms) in [(0, 5000, 50), (delay_ms, 4000, 100)] {
+            let mut state = PostgresState::clone(view.postgres.get().unwrap());
+            state.observed_at = first_began + step(began_ms);
+            state.server = Server::Running(RunningServer {
+                flushed: Lsn(flushed),
+                ..state.running().unwrap().clone()
+            });
+            now.mono = first_began + step(received_ms);
+            view.apply(crate::Observation::Postgres(state.into()), now);
+        }
+        let reason = crate::decide(&view, now).reason;
+        matches!(reason, crate::Reason::WalLost { .. })
+    };
+    assert!(!is_lost(10), "the second began before the first had ended");
+    assert!(is_lost(60));
+}
