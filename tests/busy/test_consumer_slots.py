@@ -1,4 +1,4 @@
-"""With the defaults of `init`, a logical slot that its consumer has created follows the primary."""
+"""With `failover_consumer_slots`, a logical slot that its consumer has created follows the primary."""
 
 import re
 
@@ -9,6 +9,9 @@ from harness.wait import wait_until
 from .cluster import SHORT_TTL
 from .variants import variants
 
+# Otherwise every slot becomes a failover slot from version 17 on, and pgherd copies none.
+COPYING = SHORT_TTL | {"manage_synchronized_standby_slots": False, "postgresql": {"parameters": {"wal_level": "logical"}}}
+
 
 def logical_slots(node) -> set[str]:
     return {name for (name,) in node.query("SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical'")}
@@ -16,7 +19,7 @@ def logical_slots(node) -> set[str]:
 
 @variants("quorum", quorum_pg18=pytest.mark.smoke)
 def test_a_consumer_misses_no_row_in_a_rolling_restart_or_a_failover(cluster) -> None:
-    primary = cluster.bootstrap(**SHORT_TTL, postgresql={"parameters": {"wal_level": "logical"}})
+    primary = cluster.bootstrap(**COPYING)
     primary.query("CREATE TABLE orders (id serial)")
     arguments = {"copied": ""}
     if primary.scalar("SELECT current_setting('server_version_num')::int >= 170000"):
@@ -61,7 +64,7 @@ def test_a_consumer_misses_no_row_in_a_rolling_restart_or_a_failover(cluster) ->
 
 @variants("witness")
 def test_only_an_operator_restarts_the_last_synchronous_standby(cluster) -> None:
-    primary = cluster.bootstrap(**SHORT_TTL, postgresql={"parameters": {"wal_level": "logical"}})
+    primary = cluster.bootstrap(**COPYING)
     (standby,) = cluster.others(primary)
     primary.query("SELECT pg_create_logical_replication_slot('cdc', 'test_decoding')")
     assert "run pgherd restart" in cluster.wait_for_problem(primary, "slot_warning", standby)[0]
@@ -78,7 +81,7 @@ def test_only_an_operator_restarts_the_last_synchronous_standby(cluster) -> None
 
 @variants("witness")
 def test_a_slot_without_a_copy_stays_behind_and_is_not_adopted_again(cluster) -> None:
-    primary = cluster.bootstrap(**SHORT_TTL, postgresql={"parameters": {"wal_level": "logical"}})
+    primary = cluster.bootstrap(**COPYING)
     (standby,) = cluster.others(primary)
     native = ", failover => true" if primary.scalar("SELECT current_setting('server_version_num')::int >= 170000") else ""
     primary.query(f"SELECT pg_create_logical_replication_slot('cdc', 'test_decoding'{native})")
