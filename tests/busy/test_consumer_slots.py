@@ -9,8 +9,9 @@ from harness.wait import wait_until
 from .cluster import SHORT_TTL
 from .variants import variants
 
+DEFAULTS = SHORT_TTL | {"postgresql": {"parameters": {"wal_level": "logical"}}}
 # Otherwise every slot becomes a failover slot from version 17 on, and pgherd copies none.
-COPYING = SHORT_TTL | {"manage_synchronized_standby_slots": False, "postgresql": {"parameters": {"wal_level": "logical"}}}
+COPYING = DEFAULTS | {"manage_synchronized_standby_slots": False}
 
 
 def logical_slots(node) -> set[str]:
@@ -19,7 +20,15 @@ def logical_slots(node) -> set[str]:
 
 @variants("quorum", quorum_pg18=pytest.mark.smoke)
 def test_a_consumer_misses_no_row_in_a_rolling_restart_or_a_failover(cluster) -> None:
-    primary = cluster.bootstrap(**COPYING)
+    assert_no_row_is_missed(cluster, cluster.bootstrap(**COPYING), is_copied=True)
+
+
+@pytest.mark.parametrize("cluster", [("quorum", 18)], ids=["quorum_pg18"], indirect=True)
+def test_with_the_defaults_a_consumer_misses_no_row_and_no_slot_is_copied(cluster) -> None:
+    assert_no_row_is_missed(cluster, cluster.bootstrap(**DEFAULTS), is_copied=False)
+
+
+def assert_no_row_is_missed(cluster, primary, is_copied: bool) -> None:
     primary.query("CREATE TABLE orders (id serial)")
     arguments = {"copied": ""}
     if primary.scalar("SELECT current_setting('server_version_num')::int >= 170000"):
@@ -41,7 +50,7 @@ def test_a_consumer_misses_no_row_in_a_rolling_restart_or_a_failover(cluster) ->
     consume_until_safe(primary)
     cluster.assert_commits_waited()
     first, second = cluster.others(primary)
-    assert f"waiting for {first.name} to copy the logical slots first" in second.log_file.read_text()
+    assert (f"waiting for {first.name} to copy the logical slots first" in second.log_file.read_text()) == is_copied
     # The consumer confirms several times between two advances of the copies, and then pauses.
     for _ in range(8):
         primary.query("SELECT txid_current()")
@@ -81,7 +90,7 @@ def test_only_an_operator_restarts_the_last_synchronous_standby(cluster) -> None
 
 @variants("witness")
 def test_a_slot_without_a_copy_stays_behind_and_is_not_adopted_again(cluster) -> None:
-    primary = cluster.bootstrap(**COPYING)
+    primary = cluster.bootstrap(**DEFAULTS)
     (standby,) = cluster.others(primary)
     native = ", failover => true" if primary.scalar("SELECT current_setting('server_version_num')::int >= 170000") else ""
     primary.query(f"SELECT pg_create_logical_replication_slot('cdc', 'test_decoding'{native})")
