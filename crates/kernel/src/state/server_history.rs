@@ -69,7 +69,7 @@ pub struct ServerHistory {
     commits_wait: bool,
     is_suspended: bool,
     resumed_at: Option<Instant>,
-    /// When the last observation arrived. Its own time is that of its beginning.
+    /// When the last observation arrived. Its `observed_at` is when it began.
     pub observation_ended_at: Option<Instant>,
 }
 
