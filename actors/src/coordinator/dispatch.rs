@@ -376,7 +376,7 @@ impl Coordinator {
             let result = result.unwrap_or_else(|| Err(err!("the query timed out")));
             coordinator
                 .sync_log
-                .standby_queried(&member, result.as_ref().err());
+                .standby_queried(&member, result.as_ref().err(), sent_at);
             let fact = Observation::StandbyQueried {
                 member,
                 sent_at,

@@ -2,21 +2,43 @@
 //! and subscriptions, the messages are Patroni's, because operators and their tools match them.
 
 use crate::conditions::node::STANDBY_NAME_SHARED;
-use pgherd_log_once::{Change, LogOnce};
+use pgherd_log_once::LogOnce;
 use pgherd_types::sync::PLACEHOLDER;
 use pgherd_types::{
-    DcsWrite, Error, LocalCommits, MemberName, PostgresState, RunningServer, SyncMode, SyncName,
-    SyncNames, SyncWrite, WalSender, log_warning,
+    DcsWrite, Error, Instant, LocalCommits, MemberName, PostgresState, RunningServer, SyncMode,
+    SyncName, SyncNames, SyncWrite, WalSender, log_warning,
 };
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A standby that has just started on a busy host can miss a query or two. This is also longer than
+/// the interval between the queries for one connection.
+const QUERY_FAILURE_DELAY: Duration = Duration::from_secs(4);
 
 /// What was already logged.
 #[derive(Default)]
 pub(super) struct SyncLog {
     commits_wait: LogOnce,
-    /// Why the last query of a member's PostgreSQL failed.
-    query_errors: BTreeMap<MemberName, LogOnce<Error>>,
+    failed_queries: BTreeMap<MemberName, FailedQueries>,
     local_commits: Vec<LocalCommits>,
+}
+
+/// The consecutive failures to query a member's PostgreSQL.
+#[derive(Default)]
+struct FailedQueries {
+    /// When the first and the last of them were sent.
+    period: Option<(Instant, Instant)>,
+    logged: LogOnce<Error>,
+}
+
+impl FailedQueries {
+    /// Returns whether the failure has lasted, and has not been logged yet.
+    fn add(&mut self, cause: &Error, sent_at: Instant) -> bool {
+        let continued = (self.period).filter(|(_, last)| sent_at <= *last + QUERY_FAILURE_DELAY);
+        let first = continued.map_or(sent_at, |(first, _)| first);
+        self.period = Some((first, sent_at));
+        sent_at >= first + QUERY_FAILURE_DELAY && self.logged.is_new(cause)
+    }
 }
 
 /// A new cluster has no standby at first, and one that is about to restart keeps confirming commits
@@ -44,10 +66,18 @@ impl SyncLog {
         }
     }
 
-    /// Logs each new cause for which a member's PostgreSQL could not be queried.
-    pub fn standby_queried(&mut self, member: &MemberName, error: Option<&Error>) {
-        let known = self.query_errors.entry(member.clone()).or_default();
-        if let Change::New(cause) = known.update(error) {
+    /// Logs each new cause for which the queries of a member's PostgreSQL keep failing.
+    pub fn standby_queried(
+        &mut self,
+        member: &MemberName,
+        error: Option<&Error>,
+        sent_at: Instant,
+    ) {
+        let Some(cause) = error else {
+            return drop(self.failed_queries.remove(member));
+        };
+        let failures = self.failed_queries.entry(member.clone()).or_default();
+        if failures.add(cause, sent_at) {
             log_warning!(
                 "could not verify the replication connection named {member}: its agent has not \
                  confirmed it, and its PostgreSQL could not be queried: {cause}; {member} cannot \
@@ -124,4 +154,18 @@ fn list(names: &SyncNames, quote: &str) -> String {
         .map(|name| format!("{quote}{name}{quote}"))
         .collect();
     quoted.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lasting_failure_is_logged() {
+        let (mut failures, cause) = (FailedQueries::default(), Error::from("timeout"));
+        let is_logged =
+            |s: &u64| failures.add(&cause, Instant::default() + Duration::from_secs(*s));
+        let seconds = [0, 2, 60, 62, 64, 66];
+        assert_eq!(Vec::from_iter(seconds.into_iter().filter(is_logged)), [64]);
+    }
 }
