@@ -34,7 +34,6 @@ def ansible(new_server: NewServer, checkout: Path, scratch_dir: Path) -> Iterato
         yield node
 
 
-@pytest.mark.smoke
 def test_two_production_clusters(ansible: ControlNode, new_server: NewServer, checkout: Path, scratch_dir: Path) -> None:
     def fresh_server(number: int) -> Server:
         server = ansible.provision(new_server(number))
