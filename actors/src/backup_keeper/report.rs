@@ -132,11 +132,7 @@ impl BackupKeeper {
                     .as_ref()
                     .map(|it| err!("pgherd backup verify has failed", source = it)),
             ),
-            (
-                &BACKUP_VERIFY_SKIPPED,
-                (self.verifier.skipped.as_ref())
-                    .map(|(_, it)| err!("the scheduled restore test was skipped", source = it)),
-            ),
+            (&BACKUP_VERIFY_SKIPPED, self.skipped_verification()),
             (&REPOSITORY_FULL, full),
             (&ARCHIVE_FAILING, archiver.or(self.backlog_failure.clone())),
         ];

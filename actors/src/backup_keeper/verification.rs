@@ -10,10 +10,10 @@ use actix::prelude::*;
 use pgherd_backup::{Verified, remove_abandoned_copy, verify_backup};
 use pgherd_clock::wall;
 use pgherd_messages::backup_keeper::FinishBackups;
-use pgherd_postgres::OperationControl;
+use pgherd_postgres::{OperationControl, time_text};
 use pgherd_types::{
     Cluster, Error, Member, MemberName, NodeStatus, PassedVerification, SyncName, Verification,
-    WallTime,
+    WallTime, err,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,8 +27,10 @@ pub(super) struct Verifier {
     run: Option<Run>,
     is_exiting: bool,
     ended_at: Option<WallTime>,
+    /// Since when this agent has seen that a test is due on any member.
+    due_since: Option<WallTime>,
     /// When and why this member's last scheduled run was skipped.
-    pub skipped: Option<(WallTime, Error)>,
+    skipped: Option<(WallTime, Error)>,
     pub passed: Option<PassedVerification>,
 }
 
@@ -105,6 +107,9 @@ impl BackupKeeper {
         }
         let passed_at = self.verifier.passed.map(|it| it.finished_at);
         (self.verifier.skipped).take_if(|(at, _)| !is_enabled || passed_at > Some(*at));
+        let last = self.verifier.ended_at.max(passed_at);
+        let is_due = (self.server.dynamic().backup).is_verification_due(last, wall());
+        self.verifier.due_since = (self.verifier.due_since.or(Some(wall()))).filter(|_| is_due);
         let may_run = is_enabled && self.duty != Duty::None && !self.verifier.is_exiting;
         let cluster = calm_cluster(status).filter(|_| may_run);
         if let Some(run) = &mut self.verifier.run {
@@ -124,12 +129,29 @@ impl BackupKeeper {
             .and_then(|it| it.doc.backup.as_ref());
         let has_backup = primary.is_some_and(|it| it.latest.is_some() && it.running.is_none());
         let mut others = cluster.other_members(me).filter_map(Member::verification);
-        let passed_at = self.verifier.passed.map(|it| it.finished_at);
-        let schedule = &self.server.dynamic().backup;
         has_backup
             && responsible(cluster) == Some(me)
             && others.all(|it| !it.is_running)
-            && schedule.is_verification_due(self.verifier.ended_at.max(passed_at), wall())
+            && self.verifier.due_since.is_some()
+    }
+
+    /// The primary reports a test that no member finishes, for example because it is always interrupted.
+    pub(super) fn skipped_verification(&self) -> Option<Error> {
+        if let Some((_, cause)) = &self.verifier.skipped {
+            return Some(err!(
+                "the scheduled restore test was skipped",
+                source = cause
+            ));
+        }
+        let since = self.verifier.due_since?;
+        let is_overdue = (self.server.dynamic().backup).is_verification_overdue(since, wall());
+        (is_overdue && matches!(self.duty, Duty::Primary(..))).then(|| {
+            err!(
+                "the restore test that has been due since {} has not finished",
+                time_text(since),
+                hint = "a leader change or a cluster operation interrupts it; see the members' logs, or run pgherd backup verify"
+            )
+        })
     }
 
     fn begin_verification(&mut self, ctx: &mut Context<Self>) {

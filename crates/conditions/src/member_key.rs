@@ -67,7 +67,7 @@ crate::conditions! {
         remedy: "run pgherd backup --full, then pgherd backup verify",
         is_logged: false,
     }
-    /// The scheduled test of a restore could not begin, or lacked disk space, and none has passed since.
+    /// The scheduled test of a restore could not begin, lacked disk space, or is overdue, and none has passed since.
     BACKUP_VERIFY_SKIPPED {
         id: "backup_verify_skipped",
         severity: Warning,

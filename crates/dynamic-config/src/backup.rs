@@ -13,6 +13,8 @@ use pgherd_types::{BackupKind, WallTime};
 use serde_json::Value;
 
 const CRON: &str = "a cron expression with five fields, such as \"0 2 * * 0\", or off";
+/// The test of a large database may outlast the interval of its schedule.
+const VERIFICATION_MS_MIN: i64 = 86_400_000;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BackupSchedule {
@@ -151,6 +153,13 @@ impl BackupSchedule {
         self.verify.is_some() && last.is_none_or(is_due)
     }
 
+    /// Whether a test that has been due since this time has missed the next scheduled time too.
+    pub fn is_verification_overdue(&self, due_since: WallTime, now: WallTime) -> bool {
+        let next = self.after(self.verify.as_deref(), due_since);
+        let limit = next.map(|at| at.max(WallTime(due_since.0 + VERIFICATION_MS_MIN)));
+        limit.is_some_and(|at| at <= now)
+    }
+
     fn after(&self, expression: Option<&str>, time: WallTime) -> Option<WallTime> {
         let zone = TimeZone::get(&self.time_zone).unwrap_or(TimeZone::UTC);
         let time = Timestamp::from_second(time.0.div_euclid(1000))
@@ -181,6 +190,23 @@ mod tests {
         assert_eq!(due("2030-01-12T01:59:59Z"), None);
         assert_eq!(due("2030-01-12T23:00:00Z"), Some(BackupKind::Incremental));
         assert_eq!(due("2030-01-13T02:00:00Z"), Some(BackupKind::Full));
+    }
+
+    #[test]
+    fn a_test_is_overdue_at_its_next_scheduled_time_but_not_within_a_day() {
+        for (verify, now, expected) in [
+            ("0 4 * * 0", "2030-01-13T03:59:00Z", false),
+            ("0 4 * * 0", "2030-01-13T04:00:00Z", true),
+            ("0 * * * *", "2030-01-07T04:00:00Z", false),
+            ("0 * * * *", "2030-01-07T04:00:01Z", true),
+        ] {
+            let schedule = BackupSchedule {
+                verify: Some(verify.to_owned()),
+                ..BackupSchedule::default()
+            };
+            let is_overdue = schedule.is_verification_overdue(at("2030-01-06T04:00:01Z"), at(now));
+            assert_eq!(is_overdue, expected, "{verify} at {now}");
+        }
     }
 
     #[test]
