@@ -1,4 +1,4 @@
-"""A subscriber either waits for the standbys that may be promoted, or is reported if it was ahead of the new primary."""
+"""A subscriber either waits for the standbys that may be promoted, or is stopped or reported if it was ahead of the new primary."""
 
 import contextlib
 import re
@@ -135,7 +135,64 @@ def lose_primary_during_load(cluster: BusyCluster, subscriber: Subscriber, prima
     return successor
 
 
-@variants("quorum", quorum_pg15=pytest.mark.smoke)
+def slots(primary: Node) -> dict[str, str]:
+    return dict(primary.query("SELECT slot_name, slot_type FROM pg_replication_slots WHERE slot_name LIKE '%feed'"))
+
+
+@pytest.mark.parametrize("cluster", [("quorum", 15)], ids=["quorum_pg15"], indirect=True)
+@pytest.mark.parametrize("is_permanent", [pytest.param(False, marks=pytest.mark.smoke, id="own"), pytest.param(True, id="permanent")])
+def test_a_subscriber_that_was_ahead_is_stopped_and_resumes_without_a_gap(cluster, subscriber, is_permanent) -> None:
+    former = bootstrap(cluster, subscriber, **STRICT)
+    if is_permanent:
+        cluster.run("edit-config", "-s", "slots.feed={type: logical, database: postgres, plugin: pgoutput}", "--force")
+    wait_for_copies(cluster, former)
+    primary = lose_primary_during_load(cluster, subscriber, former, waits=False)
+    unacknowledged = set(subscriber.query(ORDERS)) - set(primary.query(ORDERS))
+    primary.query(INSERT)
+    subscriber.follow(primary)
+    wait_until("the subscriber is stopped", lambda: slots(primary) == {"feed": "physical", "pgherd_kept_feed": "logical"})
+
+    before = subscriber.query(ORDERS)
+    for statement in (BULK_LOAD, BULK_LOAD, INSERT):
+        primary.query(statement)
+    primary.kill_agent()
+    primary.start()
+    assert cluster.assert_recovers() is primary
+    (text,) = cluster.wait_for_problem(primary, "consumer_ahead", primary)
+    assert subscriber.query(ORDERS) == before
+
+    subscriber.disable()
+    (fork,), (resume,) = re.findall(r"the WAL ended at (\w+/\w+)", text), re.findall(r"SELECT [^;]+", text)
+    subscriber.query(f"SELECT pg_replication_origin_advance('pg_' || oid, '{fork}') FROM pg_subscription")
+    primary.query(resume)
+    subscriber.follow(primary)
+    wait_until("the subscriber has every row", lambda: sorted(subscriber.query(ORDERS)) == sorted({*primary.query(ORDERS), *unacknowledged}))
+    wait_until("the condition ends", lambda: not conditions(primary, "consumer_ahead"))
+    assert slots(primary) == {"feed": "logical"}
+
+
+@pytest.mark.parametrize("cluster", [("quorum", 15)], ids=["quorum_pg15"], indirect=True)
+def test_a_subscriber_whose_first_connection_was_missed_is_stopped_and_the_copies_leave_slots_free(cluster, subscriber) -> None:
+    former = bootstrap(cluster, subscriber, **STRICT)
+    wait_for_copies(cluster, former)
+    primary = lose_primary_during_load(cluster, subscriber, former, waits=False)
+    wait_until("the slot is copied", lambda: "pgherd_kept_feed" in slots(primary))
+    primary.query(BULK_LOAD)
+    primary.query(BULK_LOAD)
+    # As a connection that confirms the subscriber's position, and then fails.
+    primary.kill_agent()
+    primary.query("SELECT pg_replication_slot_advance('feed', pg_current_wal_lsn())")
+    primary.start()
+    assert cluster.assert_recovers() is primary
+
+    free = "current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots)"
+    primary.query(f"SELECT pg_create_physical_replication_slot('other' || n) FROM generate_series(1, {free}) n")
+    wait_until("the copy has given up its slot", lambda: slots(primary) == {"feed": "logical"})
+    subscriber.follow(primary)
+    wait_until("the subscriber is stopped", lambda: slots(primary) == {"feed": "physical"})
+
+
+@variants("quorum")
 def test_a_subscriber_that_was_ahead_is_reported_until_it_is_reinitialized(cluster, subscriber) -> None:
     former = bootstrap(cluster, subscriber, waits=False, **STRICT)
     wait_for_copies(cluster, former)
@@ -214,6 +271,7 @@ def test_a_subscriber_that_was_not_ahead_misses_no_row_and_is_not_reported(clust
     subscriber.assert_complete(primary)
     wait_until("the primary has checked the subscriber", lambda: not is_unchecked(primary))
     assert not is_recorded(primary)
+    wait_until("the copy of the slot is dropped", lambda: slots(primary) == {"feed": "logical"})
 
 
 @pytest.mark.parametrize("cluster", [("quorum", 18)], ids=["quorum_pg18"], indirect=True)

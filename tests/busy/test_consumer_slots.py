@@ -28,6 +28,12 @@ def test_with_the_defaults_a_consumer_misses_no_row_and_no_slot_is_copied(cluste
     assert_no_row_is_missed(cluster, cluster.bootstrap(**DEFAULTS), is_copied=False)
 
 
+@pytest.mark.parametrize("cluster", [("quorum", 18)], ids=["quorum_pg18"], indirect=True)
+def test_without_the_setting_a_consumer_misses_no_row_and_no_slot_is_copied(cluster) -> None:
+    unset = dict.fromkeys(["failover_consumer_slots", "manage_synchronized_standby_slots"])
+    assert_no_row_is_missed(cluster, cluster.bootstrap(**DEFAULTS, **unset), is_copied=False)
+
+
 def assert_no_row_is_missed(cluster, primary, is_copied: bool) -> None:
     primary.query("CREATE TABLE orders (id serial)")
     arguments = {"copied": ""}

@@ -18,6 +18,13 @@ pub(crate) fn read(document: &Section<'_>, before: &SlotSettings) -> SlotSetting
         _ => flag(value),
     };
     let size = "a number of bytes, or one with kB, MB, GB or TB";
+    let adopts = document.read(
+        &["failover_consumer_slots"],
+        None,
+        (!before.adopts_natively).then_some(before.adopts),
+        "true or false",
+        |value| flag(value).map(Some),
+    );
     SlotSettings {
         permanent: permanent(document, &before.permanent),
         ignore: ignore(document, &before.ignore),
@@ -36,7 +43,8 @@ pub(crate) fn read(document: &Section<'_>, before: &SlotSettings) -> SlotSetting
             bytes,
         ),
         invalidates: document.flag("invalidate_lagging_slots", false, before.invalidates),
-        adopts: document.flag("failover_consumer_slots", false, before.adopts),
+        adopts: adopts == Some(true),
+        adopts_natively: adopts.is_none(),
         consumers_wait: document.flag(
             "manage_synchronized_standby_slots",
             false,

@@ -77,7 +77,7 @@ conditions! {
     CONSUMER_AHEAD {
         id: "consumer_ahead",
         severity: Critical,
-        remedy: "drop the slot and reinitialize its consumer, or repair its data and delete the file that the hint names",
+        remedy: "resume the consumer as the hint describes, or drop the slot and reinitialize the consumer",
     }
     /// `hot_standby_feedback` is configured as `off`, but logical slots need it on this standby.
     STANDBY_FEEDBACK_FORCED {

@@ -13,12 +13,20 @@ use std::collections::BTreeSet;
 use pgherd_types::Timeline;
 
 impl Setup {
-    /// A random setup in which the consumer creates its own slot.
+    /// A random setup in which the consumer creates its own slot. With every third seed,
+    /// `failover_consumer_slots` is unset on PostgreSQL 17.
     pub fn with_consumer_slot(seed: u64) -> Self {
         let mut setup = Self::draw(seed).with_slot();
         setup.settings.slots.permanent.clear();
-        setup.settings.slots.adopts = true;
+        let is_unset = seed.is_multiple_of(3);
+        setup.native = is_unset;
+        let slots = &mut setup.settings.slots;
+        (slots.adopts, slots.adopts_natively) = (!is_unset, is_unset);
         setup
+    }
+
+    pub fn consumer_creates_slot(&self) -> bool {
+        self.settings.slots.adopts || self.settings.slots.adopts_natively
     }
 
     /// Uses PostgreSQL 17 with `synchronized_standby_slots`.
@@ -57,7 +65,7 @@ impl World {
                 data.logical.vacuumed = data.logical.vacuumed.max(horizon);
             }
             if reads {
-                if self.setup.settings.slots.adopts {
+                if self.setup.consumer_creates_slot() {
                     self.create_consumer_slot(n);
                 }
                 self.read_slots(n);

@@ -100,6 +100,11 @@ pub fn settings(ttl: u64, loop_wait: u64, retry_timeout: u64) -> Settings {
         ttl: Duration::from_secs(ttl),
         loop_wait: Duration::from_secs(loop_wait),
         retry_timeout: Duration::from_secs(retry_timeout),
+        // Otherwise every run would have a consumer.
+        slots: pgherd_types::SlotSettings {
+            adopts_natively: false,
+            ..Default::default()
+        },
         ..Settings::default()
     }
 }

@@ -103,8 +103,7 @@ impl Slots {
 
 impl World {
     pub fn has_logical_slot(&self) -> bool {
-        let slots = &self.setup.settings.slots;
-        slots.adopts || slots.permanent.contains_key(SLOT)
+        self.setup.consumer_creates_slot() || self.setup.settings.slots.permanent.contains_key(SLOT)
     }
 
     /// With `failover_consumer_slots`, the consumer creates its slot if the primary lacks it.
@@ -412,7 +411,7 @@ impl World {
             .as_ref()
             .is_some_and(|data: &Data| data.logical.confirmed[0].is_some());
         // A consumer that creates its own slot notices that it is missing.
-        let warned = warned || (self.setup.settings.slots.adopts && !there);
+        let warned = warned || (self.setup.consumer_creates_slot() && !there);
         self.checks.consumer.promoted(timeline, warned, there);
     }
 }

@@ -34,8 +34,8 @@ fn record_settings(values: &mut Values, settings: &Settings) {
             dcs_outage_demote_early, offload_clones;
         nested: slots, sync, rewind;
         unread: primary_stop_timeout);
-    record!(values, SlotSettings = slots; drawn: permanent, ignore, drop_unknown, wal_warning, consumers_wait, adopts;
-        unread: invalidates);
+    record!(values, SlotSettings = slots; drawn: permanent, ignore, drop_unknown, wal_warning, consumers_wait, adopts,
+        adopts_natively; unread: invalidates);
     record!(values, SyncSettings = sync; drawn: mode, strict, node_count, spare_count, maximum_lag, cross_site);
     record!(values, RewindPolicy = rewind; drawn: use_pg_rewind, replace_on_failure, replace_on_divergence);
 }
@@ -62,7 +62,7 @@ fn every_tag_and_setting_takes_at_least_two_values() {
     let mut values = Values::new();
     let setups = (1..=300)
         .map(Setup::draw)
-        .chain([Setup::with_consumer_slot(1)]);
+        .chain((2..=3).map(Setup::with_consumer_slot));
     for setup in setups.chain((1..=10).map(Setup::with_sites)) {
         let world = World::new(setup, Trace::default());
         record_settings(&mut values, &settings_of(&world.setup));

@@ -70,9 +70,20 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Whether `failover_consumer_slots` applies.
+    /// Whether `failover_consumer_slots` is on, and applies.
     pub fn adopts_slots(&self) -> bool {
         self.slots.adopts && self.use_slots && self.standby_cluster.is_none()
+    }
+
+    /// Whether a slot of a consumer fails over. `is_native` if PostgreSQL can synchronize it.
+    pub fn adopts_slot(&self, is_native: bool) -> bool {
+        let is_adopted = self.slots.adopts || (self.slots.adopts_natively && is_native);
+        is_adopted && self.use_slots && self.standby_cluster.is_none()
+    }
+
+    /// Whether logical consumers are held back, or else stopped, so that they skip no commit.
+    pub fn guards_consumers(&self) -> bool {
+        self.slots.consumers_wait && self.sync_mode() != SyncMode::Off && !self.pause
     }
 
     /// The configured synchronous mode; always off in a standby cluster.

@@ -84,6 +84,9 @@ pub struct SlotSettings {
     pub consumers_wait: bool,
     /// `failover_consumer_slots`: logical slots that consumers create fail over like permanent ones.
     pub adopts: bool,
+    /// `failover_consumer_slots` is unset: such slots fail over where PostgreSQL can synchronize
+    /// them, because that restarts no standby.
+    pub adopts_natively: bool,
     /// `invalidate_lagging_slots`: the WAL budget also applies to the user's slots.
     pub invalidates: bool,
 }
@@ -97,6 +100,7 @@ impl Default for SlotSettings {
             wal_warning: 4 << 30,
             consumers_wait: false,
             adopts: false,
+            adopts_natively: true,
             invalidates: false,
         }
     }
@@ -165,6 +169,11 @@ impl SeenSlot {
         self.name.starts_with("pg_") && self.name.contains("_sync_")
     }
 
+    /// A physical slot that reserves no WAL can take the name of a logical one, to stop its consumer.
+    pub fn is_placeholder(&self) -> bool {
+        self.physical && self.restart_lsn.is_none() && !self.lost
+    }
+
     /// The position that the consumer has reached.
     pub fn position(&self) -> Option<Lsn> {
         if self.physical {
@@ -184,6 +193,7 @@ impl SeenSlot {
 /// What determines a server's WAL retention, besides its persistent slots.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct WalRetention {
+    /// Including the copies that keep the changes since a promotion.
     pub temporary_slots: Vec<SeenSlot>,
     /// `max_slot_wal_keep_size` in bytes, if the user has set it. `u64::MAX` stands for -1.
     pub user_limit: Option<u64>,

@@ -10,7 +10,8 @@ use pgherd_types::{RunningServer, SeenSlot, SlotNote};
 pub fn safe(status: &NodeStatus) -> Option<Vec<String>> {
     status.running()?;
     let slots = &status.settings.slots;
-    (slots.adopts || slots.logical().next().is_some())
+    let has_listed = (status.cluster()).is_some_and(|it| !it.status.consumer_slots.is_empty());
+    (slots.adopts || has_listed || slots.logical().next().is_some())
         .then(|| status.safe_slots.iter().cloned().collect())
 }
 

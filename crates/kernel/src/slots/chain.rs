@@ -81,7 +81,7 @@ pub fn can_sync_natively(view: &View) -> Option<bool> {
         .slots
         .iter()
         .filter(|slot| {
-            !view.settings.adopts_slots() || cluster.status.slots.contains_key(&slot.name)
+            !view.settings.adopts_slot(true) || cluster.status.slots.contains_key(&slot.name)
         })
         .any(|slot| slot.failover && !slot.synced);
     let streams_from_leader =
@@ -95,8 +95,8 @@ pub(super) fn consumer_slots<'c>(
     cluster: &'c Cluster,
 ) -> impl Iterator<Item = (&'c String, &'c ConsumerSlot)> {
     let all = cluster.status.consumer_slots.iter();
-    all.filter(move |(name, _)| {
-        settings.adopts_slots() && !settings.slots.permanent.contains_key(*name)
+    all.filter(move |(name, slot)| {
+        settings.adopts_slot(slot.failover) && !settings.slots.permanent.contains_key(*name)
     })
 }
 
@@ -172,7 +172,10 @@ mod tests {
             synced,
             ..Default::default()
         };
-        let may = |case: Case| can_sync_natively(&case.build().0);
+        let may = |case: Case| {
+            let case = case.with_view(|it| it.settings.slots.adopts_natively = false);
+            can_sync_natively(&case.build().0)
+        };
         assert_eq!(may(replica()), Some(true));
         assert_eq!(
             may(replica().with_server(|s| s.slots = vec![slot(true), slot(false)])),

@@ -35,12 +35,13 @@ pub(super) fn changes(
     };
     let mut target = SlotTarget::default();
     // Only a primary knows which slots the consumers still have.
-    let awaits_list = view.settings.adopts_slots()
+    let awaits_list = (view.settings.adopts_slots() || !wants.of_consumers.is_empty())
         && running.in_recovery
         && !(cluster.status_is_leaders && cluster.status.published_by.is_some());
     for slot in &running.slots {
         let of_consumer = wants.of_consumers.get(&slot.name);
         match wants.slots.get(&slot.name) {
+            wanted if stops_consumer(view, slot, wanted) => {}
             Some(_) if of_consumer.is_some() && !running.in_recovery => {
                 target
                     .release
@@ -79,6 +80,14 @@ pub(super) fn changes(
     target
 }
 
+/// The agent has replaced the slot of a consumer that was ahead of this primary. A new logical slot
+/// would let it continue with a gap.
+pub(super) fn stops_consumer(view: &View, slot: &SeenSlot, wanted: Option<&WantedSlot>) -> bool {
+    view.settings.slots.consumers_wait
+        && slot.is_placeholder()
+        && wanted.map_or(!slot.managed, |it| it.kind != SlotKind::Physical)
+}
+
 struct Planner<'v> {
     view: &'v View,
     running: &'v RunningServer,
@@ -110,7 +119,7 @@ impl Planner<'_> {
             .iter()
             .any(|matcher| matcher.matches(slot));
         // The leader lacks this slot of a consumer, so it may have the only pending changes.
-        let is_left_behind = self.view.settings.adopts_slots() && slot.failover && !slot.managed;
+        let is_left_behind = self.view.settings.adopts_slot(true) && slot.failover && !slot.managed;
         if ignored || slot.synced || is_left_behind {
             return;
         }

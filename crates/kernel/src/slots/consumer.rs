@@ -1,5 +1,6 @@
 //! With `failover_consumer_slots`, the logical slots that consumers create fail over like permanent
 //! ones. The primary lists them in the `status` key, and the standbys keep copies of those listed.
+//! If the setting is absent, that applies only to the copies which PostgreSQL makes without a restart.
 //!
 //! On a primary, such a slot belongs to its consumer: the agent neither creates nor drops it. A
 //! promoted standby therefore removes its copies from the record of managed slots, and a former
@@ -12,14 +13,14 @@ use crate::cascade::upstream_chain;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
-use pgherd_types::{Cluster, ConsumerSlot, Decoding, Member, RunningServer, SeenSlot, SyncMode};
+use pgherd_types::{Cluster, ConsumerSlot, Decoding, Member, RunningServer, SeenSlot};
 
 /// A primary's own slots, or else the listed ones.
 pub(crate) fn current(view: &View, cluster: &Cluster) -> BTreeMap<String, ConsumerSlot> {
     let settings = &view.settings;
     let Some(primary) = view
         .running()
-        .filter(|it| !it.in_recovery && settings.adopts_slots())
+        .filter(|it| !it.in_recovery && settings.adopts_slot(major_version(it) >= NATIVE_FAILOVER))
     else {
         return consumer_slots(settings, cluster)
             .map(|(name, slot)| (name.clone(), slot.clone()))
@@ -48,7 +49,7 @@ pub(crate) fn current(view: &View, cluster: &Cluster) -> BTreeMap<String, Consum
             failover: slot.failover || gets_failover(view, cluster, primary, slot),
             is_idle,
         };
-        Some((slot.name.clone(), described))
+        (settings.adopts_slot(described.failover)).then(|| (slot.name.clone(), described))
     };
     primary
         .slots
@@ -58,8 +59,8 @@ pub(crate) fn current(view: &View, cluster: &Cluster) -> BTreeMap<String, Consum
         .collect()
 }
 
-/// Whether the primary must set `failover` on this slot of a consumer. PostgreSQL holds back only the
-/// consumers of failover slots.
+/// Whether the primary must set `failover` on this slot of a consumer. PostgreSQL synchronizes only
+/// failover slots, and holds back only their consumers.
 ///
 /// The standbys replace their copies after this change, and the new ones become safe only when the
 /// consumer advances. A slot that was listed without the option is therefore changed only while its
@@ -71,10 +72,9 @@ pub(super) fn gets_failover(
     slot: &SeenSlot,
 ) -> bool {
     let settings = &view.settings;
+    let needs_native_copies = !settings.adopts_slots() && !settings.pause;
     let applies = major_version(primary) >= NATIVE_FAILOVER
-        && settings.slots.consumers_wait
-        && settings.sync_mode() != SyncMode::Off
-        && !settings.pause;
+        && (settings.guards_consumers() || needs_native_copies);
     let listed = cluster.status.consumer_slots.get(&slot.name);
     applies && !slot.failover && !slot.lost && (slot.active || listed.is_none_or(|it| it.failover))
 }
@@ -126,7 +126,7 @@ mod tests {
     use crate::slots::activity::IDLE_TIMEOUT;
     use crate::slots::{needed, plan};
     use crate::testing::*;
-    use pgherd_types::Lsn;
+    use pgherd_types::{Lsn, SyncMode};
 
     fn with_slot(name: &str, managed: bool) -> View {
         let slot = SeenSlot {
@@ -176,6 +176,26 @@ mod tests {
         }
         view.postgres = crate::Seen::At(state.into(), view.began);
         assert!(current(&view, view.cluster.get().unwrap())["cdc"].failover);
+    }
+
+    #[test]
+    fn without_the_setting_only_slots_that_postgresql_can_synchronize_are_listed() {
+        for (version, is_unset, expected) in [
+            (170_002, true, Some(true)),
+            (160_004, true, None),
+            (170_002, false, None),
+        ] {
+            let mut view = with_slot("cdc", false);
+            let slots = &mut view.settings.slots;
+            (slots.adopts, slots.adopts_natively) = (false, is_unset);
+            let mut state = pgherd_types::PostgresState::clone(view.postgres.get().unwrap());
+            if let pgherd_types::Server::Running(running) = &mut state.server {
+                running.server_version = version;
+            }
+            view.postgres = crate::Seen::At(state.into(), view.began);
+            let listed = current(&view, view.cluster.get().unwrap());
+            assert_eq!(listed.get("cdc").map(|it| it.failover), expected);
+        }
     }
 
     #[test]

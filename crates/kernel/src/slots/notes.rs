@@ -1,6 +1,7 @@
 //! Slot warnings for the operator. They are shown by the REST API and logged when they first
 //! appear.
 
+use super::changes::stops_consumer;
 use super::retention::retaining;
 use super::versions::major_version;
 use super::wanted::WantedSlots;
@@ -126,9 +127,10 @@ fn of_slot(
     }
     let ignored = settings.ignore.iter().any(|matcher| matcher.matches(slot));
     match wants.slots.get(&slot.name) {
+        wanted if stops_consumer(view, slot, wanted) => {}
         None if slot.managed
             || ignored
-            || (slot.failover && !settings.adopts)
+            || (slot.failover && !settings.adopts && !settings.adopts_natively)
             || slot.synced
             || settings.drop_unknown => {}
         None => {

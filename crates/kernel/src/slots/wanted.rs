@@ -202,8 +202,10 @@ impl Finder<'_> {
 
     fn of_consumers(&self, wants: &mut WantedSlots) {
         let me = &self.view.me;
+        // A cascading standby would have to restart for its copies.
+        let chain = upstream_chain(self.cluster, &me.name, &me.tags);
         let keeps_copies = me.tags.allows_promotion()
-            && upstream_chain(self.cluster, &me.name, &me.tags).is_some();
+            && chain.is_some_and(|it| self.view.settings.adopts_slot(it.is_empty()));
         if !self.is_default_upstream && !keeps_copies {
             return;
         }

@@ -2,6 +2,7 @@
 
 use crate::observe::stuck_writes::{Write, waits_of};
 use crate::settings::units;
+use crate::sql::kept_changes::is_kept_copy;
 use crate::sql::pending_restart::FOR_RETENTION;
 use pgherd_sql_client::conninfo::host_and_port;
 use pgherd_types::postgres::{Connections, SeenSlot, WalSender};
@@ -18,7 +19,7 @@ pub(crate) fn running(row: &SimpleQueryRow) -> Option<RunningServer> {
     let version = text("version")?.parse().ok()?;
     let (temporary, slots): (Vec<_>, Vec<_>) = objects(text("slots"))
         .into_iter()
-        .partition(|slot| slot["temporary"] == true);
+        .partition(|slot| slot["temporary"] == true || is_kept_copy(&text_of(&slot["name"])));
     Some(RunningServer {
         in_recovery: is("in_recovery"),
         refuses: None,

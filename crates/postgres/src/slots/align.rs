@@ -218,9 +218,16 @@ async fn apply_change(
             let walsender =
                 Session::open_walsender(&server.current(), &own_address(server)).await?;
             slot_queries::enable_failover(&walsender, sessions.of(None).await?, name).await?;
+            let (purpose, setting) = match server.dynamic().settings.adopts_slots() {
+                true => (
+                    "its consumer waits for the synchronous standbys",
+                    "manage_synchronized_standby_slots",
+                ),
+                false => ("it survives a leader change", "failover_consumer_slots"),
+            };
             log::info!(
-                "set failover = true on replication slot {name}, so that its consumer waits for the \
-                 synchronous standbys; manage_synchronized_standby_slots: false disables this"
+                "set failover = true on replication slot {name}, so that {purpose}; {setting}: false \
+                 disables this"
             );
             Ok(())
         }

@@ -6,14 +6,17 @@
 //! `pg_stat_activity`, so the first one after a promotion is compared with the switch point.
 //!
 //! The consumer's data stays wrong after the evidence has gone. A file in the state directory
-//! therefore keeps the condition until the slot is dropped or an operator deletes the file.
+//! therefore keeps the condition until the slot is dropped or an operator deletes the file. In a
+//! synchronous mode the consumer is also stopped ([`consumer_stop`]).
 
 use crate::conditions::CONSUMER_AHEAD;
 use crate::process::error::{Outcome, Tried};
 use crate::server::state_dir::make_parents;
 use crate::server::{Postgres, files};
+use crate::slots::consumer_stop;
 use crate::slots::marks::{self, Mark};
 use crate::sql::consumer_positions::{self, ConsumerPosition};
+use crate::sql::kept_changes::{copy_of, is_kept_copy, resume_statement};
 use pgherd_conditions::Finding;
 use pgherd_process::task::spawn_blocking;
 use pgherd_state_file::names;
@@ -21,21 +24,31 @@ use pgherd_types::{Lsn, PostgresState, RunningServer, err};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::timeout;
 
 /// Short, because a consumer's second request cannot be distinguished from its first.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A consumer that is ahead receives later changes until it is stopped.
+const FIRST_INTERVAL: Duration = Duration::from_millis(50);
+const FIRST_PERIOD: Duration = Duration::from_secs(60);
 
 /// Checks in the background while a consumer is unchecked or reported.
 #[derive(Debug, Default)]
 pub struct ConsumerCheck {
-    task: Option<(JoinHandle<()>, watch::Sender<Option<Primary>>)>,
+    task: Option<(JoinHandle<()>, watch::Sender<Option<Role>>)>,
 }
 
-/// The part of an observation on which the check depends.
+/// The part of an observation of a running server on which the check depends.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Role {
+    Primary(Primary),
+    /// A primary that was never promoted counts as one too.
+    Standby,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Primary {
     switch_point: Lsn,
@@ -62,8 +75,8 @@ impl ConsumerCheck {
             let (sender, receiver) = watch::channel(None);
             (tokio::spawn(run(server.clone(), receiver)), sender)
         });
-        let primary = state.running().and_then(Primary::of);
-        sender.send_if_modified(|known| std::mem::replace(known, primary.clone()) != primary);
+        let role = (state.running()).map(|it| Primary::of(it).map_or(Role::Standby, Role::Primary));
+        sender.send_if_modified(|known| std::mem::replace(known, role.clone()) != role);
     }
 }
 
@@ -80,6 +93,8 @@ enum Verdict {
     /// The consumer has not resumed yet.
     Unknown,
     NotAhead,
+    /// The slot has moved, but its consumer has disconnected before its request was seen.
+    Missed,
     Ahead {
         position: Lsn,
         wal_end: Lsn,
@@ -96,7 +111,8 @@ fn verdict(consumer: &ConsumerPosition, switch_point: Option<Lsn>) -> Verdict {
         Some(_) => Verdict::NotAhead,
         None if switch_point.is_none() => Verdict::NotAhead,
         None if consumer.confirmed > consumer.flushed => ahead(consumer.confirmed),
-        None if consumer.confirmed > wal_end => Verdict::NotAhead,
+        None if consumer.confirmed > wal_end && consumer.is_connected => Verdict::NotAhead,
+        None if consumer.confirmed > wal_end => Verdict::Missed,
         None => Verdict::Unknown,
     }
 }
@@ -104,77 +120,171 @@ fn verdict(consumer: &ConsumerPosition, switch_point: Option<Lsn>) -> Verdict {
 /// The text of the condition for each slot.
 type Reports = BTreeMap<String, String>;
 
-async fn run(server: Arc<Postgres>, mut primary: watch::Receiver<Option<Primary>>) {
-    let mut unsaved = Reports::new();
+/// What the task has not finished yet.
+#[derive(Default)]
+struct Progress {
+    /// A report stays here until it is on disk.
+    unsaved: Reports,
+    /// The slots of the consumers that must be stopped.
+    unstopped: BTreeSet<String>,
+    /// The slots for which a copy was attempted on this primary.
+    copied: BTreeSet<String>,
+    /// How long another request of each missed consumer is awaited.
+    missed_until: BTreeMap<String, Instant>,
+    /// Until then, consumers are likely to reconnect.
+    hurries_until: Option<Instant>,
+}
+
+async fn run(server: Arc<Postgres>, mut role: watch::Receiver<Option<Role>>) {
+    let mut progress = Progress::default();
     loop {
-        let observed = primary.borrow_and_update().clone();
-        let is_pending = check(&server, observed, &mut unsaved).await;
+        let observed = role.borrow_and_update().clone();
+        let is_pending = check(&server, observed, &mut progress).await;
         if let Err(cause) = &is_pending {
             log::debug!("could not check the consumers of logical slots: {cause}");
         }
         if is_pending.unwrap_or(true) {
-            sleep(CHECK_INTERVAL).await;
-        } else if primary.changed().await.is_err() {
+            let hurries = progress.hurries_until > Some(Instant::now());
+            let interval = if hurries {
+                FIRST_INTERVAL
+            } else {
+                CHECK_INTERVAL
+            };
+            let _ = timeout(interval, role.changed()).await;
+        } else if role.changed().await.is_err() {
             return;
         }
     }
 }
 
-/// Returns whether the check must be repeated. A report stays in `unsaved` until it is on disk.
+/// Returns whether the check must be repeated.
 async fn check(
     server: &Arc<Postgres>,
-    primary: Option<Primary>,
-    unsaved: &mut Reports,
+    role: Option<Role>,
+    progress: &mut Progress,
 ) -> Outcome<bool> {
     // The marks are read before the query, which proves that no rewind had removed them.
     let stored = on_disk(server, Stored::read).await?;
     let mut reports = stored.reports.clone();
-    reports.extend(unsaved.clone());
-    publish(server, &reports);
-    let is_pending = !reports.is_empty();
-    let Some(primary) = primary else {
+    reports.extend(progress.unsaved.clone());
+    publish(server, &reports, &stored);
+    let is_pending = !reports.is_empty() || !stored.copies.is_empty();
+    let Some(role) = role else {
         return Ok(is_pending);
     };
-    let dropped: Vec<String> = (stored.reports.keys())
-        .filter(|slot| !stored.unchecked.contains(*slot) && !stored.ahead.contains(*slot))
-        .cloned()
-        .collect();
+    let awaited = (stored.unchecked.iter()).filter(|_| role != Role::Standby);
+    let needed = BTreeSet::from_iter(awaited.chain(reports.keys()).map(|it| copy_of(it)));
+    for copy in stored.copies.difference(&needed) {
+        let dropped = consumer_stop::drop_copy(server, copy).await;
+        dropped.tried(|| format!("drop the slot {copy}"))?;
+    }
+    let Role::Primary(primary) = role else {
+        let unsaved = std::mem::take(&mut progress.unsaved);
+        *progress = Progress {
+            unsaved,
+            ..Progress::default()
+        };
+        return Ok(is_pending);
+    };
+    let guards = server.dynamic().settings.guards_consumers();
+    let unreported = (stored.unchecked.iter()).filter(|it| !reports.contains_key(*it));
+    let (kept, mut uncopied): (Vec<_>, Vec<_>) = unreported.partition(|it| stored.has_copy(it));
+    progress.copied.extend(kept.iter().copied().cloned());
+    uncopied.retain(|it| guards && progress.copied.insert((*it).clone()));
+    if !uncopied.is_empty() {
+        progress.hurries_until = Some(Instant::now() + FIRST_PERIOD);
+        consumer_stop::keep_changes(server, &uncopied).await;
+    } else if let Some(slot) = kept.last() {
+        let freed = consumer_stop::free_slot(server, slot).await;
+        freed.tried(|| format!("drop the copy of {slot}"))?;
+    }
+    let is_pending = compare(server, &primary, &stored, progress).await? || is_pending;
+    // A copy shows that an earlier agent meant to stop this consumer.
+    let interrupted =
+        (stored.ahead.iter()).filter(|it| reports.contains_key(*it) && stored.has_copy(it));
+    progress.unstopped.extend(interrupted.cloned());
+    progress.unstopped.retain(|_| guards);
+    while let Some(slot) = progress.unstopped.first() {
+        let stopped = consumer_stop::stop(server, slot).await;
+        stopped.tried(|| format!("stop the consumer of {slot}"))?;
+        progress.unstopped.pop_first();
+    }
+    Ok(is_pending)
+}
+
+/// Compares the consumers' positions with the primary's WAL, and saves the result. Returns whether
+/// that must be repeated.
+async fn compare(
+    server: &Arc<Postgres>,
+    primary: &Primary,
+    stored: &Stored,
+    progress: &mut Progress,
+) -> Outcome<bool> {
+    let dropped = Vec::from_iter(
+        stored
+            .reports
+            .keys()
+            .filter(|it| !stored.applies(it))
+            .cloned(),
+    );
     if stored.unchecked.is_empty()
         && primary.suspects.is_empty()
         && dropped.is_empty()
-        && unsaved.is_empty()
+        && progress.unsaved.is_empty()
     {
-        return Ok(is_pending);
+        return Ok(false);
     }
     let consumers = consumer_positions::of_primary(server).await;
     let Some(consumers) = consumers.tried(|| "query their positions".to_owned())? else {
         return Ok(true);
     };
+    let unsaved = &mut progress.unsaved;
     unsaved.retain(|slot, _| consumers.contains_key(slot));
     let mut checked = Vec::new();
-    for (slot, consumer) in consumers {
-        let is_unchecked = stored.unchecked.contains(&slot);
-        match verdict(&consumer, is_unchecked.then_some(primary.switch_point)) {
+    for (slot, consumer) in &consumers {
+        let is_unchecked = stored.unchecked.contains(slot);
+        let mut found = verdict(consumer, is_unchecked.then_some(primary.switch_point));
+        // A subscriber that is ahead often fails at its first row, and repeats the same request. A
+        // consumer that uses SQL functions makes none.
+        if found == Verdict::Missed {
+            let until = *(progress.missed_until.entry(slot.clone()))
+                .or_insert_with(|| Instant::now() + FIRST_PERIOD);
+            progress.hurries_until = progress.hurries_until.max(Some(until));
+            if Instant::now() >= until {
+                found = Verdict::NotAhead;
+            }
+        }
+        match found {
             Verdict::Ahead { position, wal_end }
-                if is_unchecked || !stored.ahead.contains(&slot) =>
+                if is_unchecked || !stored.ahead.contains(slot) =>
             {
+                // The consumer may have moved the slot before it was copied.
+                let copy = copy_of(slot);
+                if consumers
+                    .get(&copy)
+                    .is_some_and(|it| it.confirmed > wal_end)
+                {
+                    let dropped = consumer_stop::drop_copy(server, &copy).await;
+                    dropped.tried(|| format!("drop the slot {copy}"))?;
+                }
                 let text = format!(
                     "the consumer of the logical slot {slot} was ahead of the new primary: it \
                      resumed at {position}, but the WAL ended at {wal_end}, so it skips the \
                      changes in between and may have rows that the cluster has lost"
                 );
-                unsaved.entry(slot).or_insert(text);
+                unsaved.entry(slot.clone()).or_insert(text);
+                progress.unstopped.insert(slot.clone());
             }
-            Verdict::NotAhead if is_unchecked => match stored.reports.get(&slot) {
+            Verdict::NotAhead if is_unchecked => match stored.reports.get(slot) {
                 // A report from an earlier term as the primary now belongs to this slot.
-                Some(text) => drop(unsaved.insert(slot, text.clone())),
-                None => checked.push(slot),
+                Some(text) => drop(unsaved.insert(slot.clone(), text.clone())),
+                None => checked.push(slot.clone()),
             },
             _ => {}
         }
     }
     let found = unsaved.clone();
-    let is_pending = is_pending || !found.is_empty() || !stored.unchecked.is_empty();
+    let is_pending = !found.is_empty() || !stored.unchecked.is_empty();
     on_disk(server, move |server| {
         save(server, &dropped, &checked, &found)
     })
@@ -196,6 +306,10 @@ struct Stored {
     reports: Reports,
     unchecked: BTreeSet<String>,
     ahead: BTreeSet<String>,
+    /// The reported slots that a physical one has replaced.
+    stopped: BTreeSet<String>,
+    /// The names of the copies that keep changes.
+    copies: BTreeSet<String>,
 }
 
 impl Stored {
@@ -211,13 +325,27 @@ impl Stored {
         }
         let reported = stored.reports.keys().cloned();
         for slot in marks::logical_slots(server).into_iter().chain(reported) {
-            if Mark::Unchecked.is_set(server, &slot)? {
+            if is_kept_copy(&slot) {
+                stored.copies.insert(slot);
+            } else if marks::is_logical(server, &slot) == Some(false) {
+                stored.stopped.insert(slot);
+            } else if Mark::Unchecked.is_set(server, &slot)? {
                 stored.unchecked.insert(slot);
             } else if Mark::Ahead.is_set(server, &slot)? {
                 stored.ahead.insert(slot);
             }
         }
         Ok(stored)
+    }
+
+    fn has_copy(&self, slot: &str) -> bool {
+        self.copies.contains(&copy_of(slot))
+    }
+
+    /// Whether anything remains of the slot of a report.
+    fn applies(&self, slot: &str) -> bool {
+        let sets = [&self.unchecked, &self.ahead, &self.stopped];
+        sets.iter().any(|it| it.contains(slot)) || self.has_copy(slot)
     }
 }
 
@@ -244,14 +372,32 @@ fn save(server: &Postgres, dropped: &[String], checked: &[String], found: &Repor
     Ok(())
 }
 
-fn publish(server: &Postgres, reports: &Reports) {
+fn publish(server: &Postgres, reports: &Reports, stored: &Stored) {
     let finding = |(slot, text): (&String, &String)| {
-        let error = err!(
-            "{text}",
-            hint = "drop the slot and reinitialize its consumer; if you repair the data instead, or \
-                    this member is no longer the primary, delete {} there",
-            report_dir(server).join(slot).display()
-        );
+        let (copy, file) = (copy_of(slot), report_dir(server).join(slot));
+        let error = match (stored.stopped.contains(slot), stored.has_copy(slot)) {
+            (true, true) => err!(
+                "{text}; it is stopped, and the slot {copy} keeps those changes",
+                hint = "to resume, delete those rows from the consumer, set its position back to that \
+                        end of WAL, and run in the slot's database: {}; or drop both slots, and \
+                        reinitialize it",
+                resume_statement(slot)
+            ),
+            (true, false) => err!(
+                "{text}; it is stopped",
+                hint = "drop the slot, and reinitialize its consumer"
+            ),
+            (false, true) => err!(
+                "{text}; the slot {copy} keeps those changes",
+                hint = "drop that slot once the consumer is reinitialized"
+            ),
+            (false, false) => err!(
+                "{text}",
+                hint = "drop the slot and reinitialize its consumer; if you repair the data \
+                        instead, or this member is no longer the primary, delete {} there",
+                file.display()
+            ),
+        };
         Finding::new(&CONSUMER_AHEAD, slot, error)
     };
     let found = Vec::from_iter(reports.iter().map(finding));
@@ -268,6 +414,7 @@ mod tests {
     fn of(requested: Option<u64>, confirmed: u64, switch_point: Option<Lsn>) -> Verdict {
         let consumer = ConsumerPosition {
             requested: requested.map(Lsn),
+            is_connected: requested.is_some(),
             confirmed: Lsn(confirmed),
             flushed: Lsn(200),
         };
@@ -293,7 +440,7 @@ mod tests {
     fn without_a_request_the_confirmed_position_decides() {
         let first = |confirmed| of(None, confirmed, Some(SWITCH_POINT));
         assert_eq!(first(100), Verdict::Unknown);
-        assert_eq!(first(200), Verdict::NotAhead);
+        assert_eq!(first(200), Verdict::Missed);
         assert_eq!(first(201), ahead(201, 100));
     }
 

@@ -7,6 +7,7 @@ use crate::server::file_modes::file_mode;
 use crate::server::state_dir::set_owner;
 use crate::server::{Postgres, files};
 use crate::slots::state_file;
+use crate::sql::kept_changes::is_kept_copy;
 use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
@@ -61,20 +62,22 @@ fn directory(server: &Postgres) -> PathBuf {
 
 /// The names of the logical slots on disk.
 pub(super) fn logical_slots(server: &Postgres) -> Vec<String> {
-    let is_logical = |slot: &fs::DirEntry| {
-        fs::read(slot.path().join("state")).is_ok_and(|state| state_file::is_logical(&state))
-    };
     files::readable_entries(directory(server))
-        .filter(is_logical)
         .filter_map(|slot| slot.file_name().into_string().ok())
-        .filter(|name| !name.ends_with(".tmp"))
+        .filter(|name| !name.ends_with(".tmp") && is_logical(server, name) == Some(true))
         .collect()
+}
+
+/// `None` if there is no such slot.
+pub(super) fn is_logical(server: &Postgres, slot: &str) -> Option<bool> {
+    let state = fs::read(directory(server).join(slot).join("state")).ok()?;
+    Some(state_file::is_logical(&state))
 }
 
 /// Called before a promotion, which must neither wait for a flush nor fail because of a mark.
 pub(crate) fn mark_unchecked(server: &Postgres) {
-    for slot in logical_slots(server) {
-        if let Err(cause) = Mark::Unchecked.set(server, &slot) {
+    for slot in logical_slots(server).iter().filter(|it| !is_kept_copy(it)) {
+        if let Err(cause) = Mark::Unchecked.set(server, slot) {
             log::warn!(
                 "{cause}; pgherd may not detect whether the consumer of the slot {slot} is ahead of \
                  the new primary"

@@ -21,6 +21,7 @@ WHERE NOT pg_is_in_recovery()";
 pub(crate) struct ConsumerPosition {
     /// Where a connected consumer has asked to resume, unless it leaves that to the slot.
     pub requested: Option<Lsn>,
+    pub is_connected: bool,
     pub confirmed: Lsn,
     /// The end of the primary's WAL.
     pub flushed: Lsn,
@@ -39,6 +40,7 @@ pub(crate) async fn of_primary(
             confirmed: row.get(1)?.parse().ok()?,
             flushed: row.get(2)?.parse().ok()?,
             requested: row.get(3).and_then(requested),
+            is_connected: row.get(3).is_some(),
         };
         Some((row.get(0)?.to_owned(), position))
     };
