@@ -13,12 +13,12 @@
 //! - Dynamic configuration: `show_config`, `edit_config` and `config_history`.
 //! - Cluster operations, which share `cluster_operation`: `rolling_restart`, `upgrade`, `restore`,
 //!   `member` and `rotate`.
-//! - Backups and the managed store: `backup` and `store`.
+//! - Backups and the managed store: `backup`, `release_copy` and `store`.
 //!
 //! The other modules are shared:
 //!
 //! - Reaching the cluster: `session`, `config_file`, `host_files`, `host_clusters` (files by name),
-//!   `dcs_url`, `remote` (`--url`), `long_request` and `requester`.
+//!   `dcs_url`, `remote` (`--url`), `long_request`, `requester` and `sql_login`.
 //! - Choosing members: `selection`, `diagnosed_members` and `leader_change` (warnings).
 //! - Values: `dynamic_config`, `config_change`, `schedule` (timestamps), `application` and `drivers`
 //!   (connection strings), and `installed_postgres`.
@@ -70,6 +70,7 @@ pub mod pause;
 mod progress;
 pub mod query;
 pub mod reinit;
+pub mod release_copy;
 pub mod reload;
 pub mod remote;
 pub mod remove;
@@ -84,6 +85,7 @@ pub mod schedule;
 pub mod selection;
 pub mod session;
 pub mod show_config;
+mod sql_login;
 pub mod standby_cluster;
 pub mod status;
 pub mod store;

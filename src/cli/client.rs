@@ -42,6 +42,8 @@ pub enum ClientCommand {
     Backup(super::backup::BackupArguments),
     /// Recover the cluster, or a separate server, to a point in time.
     Restore(ClusterArguments<super::restore::RestoreArguments>),
+    /// Enable the subscriptions and job schedulers of a cluster that was created from a backup.
+    ReleaseCopy(ClusterArguments<super::release_copy::ReleaseArguments>),
     /// Reload the configuration of cluster members.
     Reload(ClusterArguments<reload::ReloadArguments>),
     /// Reinitialize replicas: discard the data directory and clone it again.
@@ -104,6 +106,7 @@ impl ClientCommand {
             Self::Upgrade(arguments) => &arguments.connection,
             Self::Backup(arguments) => return arguments.connection(),
             Self::Restore(arguments) => &arguments.connection,
+            Self::ReleaseCopy(arguments) => &arguments.connection,
             Self::Reload(arguments) => &arguments.connection,
             Self::Reinit(arguments) => &arguments.connection,
             Self::Pause(arguments) | Self::Resume(arguments) => &arguments.connection,
@@ -170,6 +173,7 @@ impl ClientCommand {
             Self::Restart(arguments) => restart::restart(session, &arguments.own).await,
             Self::Upgrade(arguments) => super::upgrade::upgrade(session, &arguments.own).await,
             Self::Backup(arguments) => super::backup::backup(session, arguments).await,
+            Self::ReleaseCopy(arguments) => super::release_copy::run(session, &arguments.own).await,
             Self::Restore(arguments) => super::restore::restore(session, &arguments.own).await,
             Self::Reload(arguments) => reload::reload(session, &arguments.own).await,
             Self::Reinit(arguments) => reinit::reinit(session, &arguments.own).await,

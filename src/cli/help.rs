@@ -39,7 +39,10 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "member", "restart", "reinit", "pause", "resume", "flush", "upgrade", "store", "remove",
         ],
     ),
-    ("Backup and recovery", &["backup", "restore"]),
+    (
+        "Backup and recovery",
+        &["backup", "restore", "release-copy"],
+    ),
     ("Client connections", &["dsn", "password", "query", "tls"]),
 ];
 

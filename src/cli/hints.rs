@@ -8,7 +8,7 @@
 const COMMANDS: &str = "backup,check,config-history,continue-without-standby,demote-cluster,\
     doctor,dsn,edit-config,events,\
     explain,failover,flush,history,join-token,list,member drain,member remove,member undrain,pause,\
-    promote-cluster,reinit,reload,restart,restore,resume,rotate,show-config,status,store,switchover,\
+    promote-cluster,reinit,release-copy,reload,restart,restore,resume,rotate,show-config,status,store,switchover,\
     tls,upgrade";
 const PROGRAM: &str = "pgherd ";
 

@@ -4,18 +4,16 @@ use super::console::{Outcome, Stop, Verdict};
 use super::list::{Format, Repeat};
 use super::selection::RoleFilter;
 use super::session::{Connection, Session};
+use super::sql_login::{self, Login};
 use super::table::{Align, Column, Table};
 use super::{python_json, schedule};
 use clap::Args;
-use pgherd_agent::wire::postgres_options;
 use pgherd_node_config::encoding::text_of;
 use pgherd_node_config::{NodeSettings, yaml_text};
-use pgherd_postgres::{cached_config, os_user};
-use pgherd_sql_client::client::{ClientConnection, ClientLogin, ValueKind};
+use pgherd_sql_client::client::{ClientConnection, ValueKind};
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Cluster, Error, Member, bail, err};
 use serde_json::{Map, Number, Value};
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 #[derive(Args)]
@@ -186,44 +184,15 @@ async fn connect(
         None => role.includes(cluster, member),
     };
     let mut failed = None;
-    for member in cluster.members.values().filter(is_wanted) {
-        let Some((host, port)) = member.doc.endpoint() else {
-            continue;
-        };
-        let user = given_or_variable(session, arguments.username.as_ref(), "PGUSER");
-        let mut login = ClientLogin {
-            user: user.clone().unwrap_or_else(os_user),
-            password: password.cloned(),
-            database: given_or_variable(session, arguments.dbname.as_ref(), "PGDATABASE")
-                .unwrap_or_else(|| database(member)),
-            application_name: "Patroni ctl",
-            keywords: BTreeMap::new(),
-        };
-        // A password from the prompt, the environment or the password file takes precedence.
-        if let Some(superuser) = local.map(|it| &it.postgresql.superuser)
-            && user.is_none_or(|user| user == superuser.username)
-            && login
-                .known_password(&host, port)
-                .is_none_or(|it| it.is_empty())
-        {
-            login.user.clone_from(&superuser.username);
-            login.password = superuser.password.as_ref().map(|it| it.expose().to_owned());
-            let keywords = superuser.extra.iter();
-            login
-                .keywords
-                .extend(keywords.map(|(name, value)| ((*name).to_owned(), value.clone())));
-        }
-        let is_chosen = ["PGSSLMODE", "PGSSLROOTCERT"]
-            .iter()
-            .any(|it| given_or_variable(session, None, it).is_some());
-        if let Some(options) = local
-            .map(postgres_options)
-            .filter(|it| !is_chosen && it.ca_file().exists())
-        {
-            options.add_verification(&cached_config(&options), &mut login.keywords);
-        }
+    let login = Login {
+        user: arguments.username.as_ref(),
+        password,
+        database: arguments.dbname.as_ref(),
+    };
+    let members = cluster.members.values().filter(is_wanted);
+    for member in members.filter(|it| it.doc.endpoint().is_some()) {
         // Query the server for its role, because the role recorded in the DCS may be stale.
-        let connected = ClientConnection::open(&host, port, &login).await;
+        let connected = sql_login::connect(session, member, &login, local).await;
         let role_matches = match &connected {
             Ok(connection) if arguments.member.is_none() => has_role(connection, role).await,
             _ => Ok(true),
@@ -241,34 +210,6 @@ async fn connect(
         };
         QueryResult::Failed { row, cause: None }
     }))
-}
-
-/// Returns the argument if given, or else the environment variable if it is not empty.
-fn given_or_variable(
-    session: &Session<'_>,
-    given: Option<&String>,
-    variable: &str,
-) -> Option<String> {
-    given
-        .or_else(|| {
-            session
-                .variables
-                .get(variable)
-                .filter(|text| !text.is_empty())
-        })
-        .cloned()
-}
-
-/// The last part of `postgres://host:port/database`.
-fn database(member: &Member) -> String {
-    let url = member.doc.conn_url.as_deref().unwrap_or_default();
-    let path = url
-        .splitn(4, '/')
-        .nth(3)
-        .and_then(|path| path.split('?').next());
-    path.filter(|path| !path.is_empty())
-        .unwrap_or("postgres")
-        .to_owned()
 }
 
 async fn has_role(connection: &ClientConnection, role: RoleFilter) -> Result<bool, SqlError> {

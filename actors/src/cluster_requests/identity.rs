@@ -2,6 +2,7 @@
 //! restore or a major upgrade replaces the data directory.
 //!
 //! Only a cluster with backups needs an ID, and a standby cluster must replace that of its source.
+//! Every member records that the cluster exists.
 
 use super::Access;
 use pgherd_postgres::data_dir::cluster_id;
@@ -18,6 +19,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) async fn watch(access: Rc<Access>, server: Arc<Postgres>) {
     // What the data directory is known to have. Only that of a stopped server is replaced.
     let mut stored = None;
+    let mut is_recorded = false;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let status = access.status.load_full();
@@ -29,6 +31,11 @@ pub(super) async fn watch(access: Rc<Access>, server: Arc<Postgres>) {
             || cluster.initialize != status.system_id.map(Initialize::Done)
         {
             continue;
+        }
+        if !is_recorded {
+            let server = server.clone();
+            // A full or failed disk is reported elsewhere, and the next round tries again.
+            is_recorded = (on_disk(move || cluster_id::record_initialized(&server)).await).is_ok();
         }
         let is_standby_cluster = status.settings.standby_cluster.is_some();
         let needs_id = server.options().backup.is_some() || is_standby_cluster;
@@ -69,13 +76,19 @@ async fn store(
     select: impl FnOnce(Option<ClusterId>) -> Outcome<ClusterId> + Send + 'static,
 ) -> Result<ClusterId> {
     let server = server.clone();
-    let stored = spawn_blocking(move || {
+    on_disk(move || {
         let dir = &server.options().data_dir;
         let id = select(cluster_id::read(dir)?)?;
         cluster_id::store(&server, dir, &id).map(|()| id)
-    });
-    stored
-        .await
+    })
+    .await
+}
+
+async fn on_disk<T: Send + 'static>(
+    work: impl FnOnce() -> Outcome<T> + Send + 'static,
+) -> Result<T> {
+    let result = spawn_blocking(work).await;
+    result
         .map_err(|cause| err!("{cause}"))?
         .map_err(Error::from)
 }

@@ -139,7 +139,7 @@ impl SourceReport {
         for (entry, name) in preloaded::libraries(list) {
             if preloaded::acts_on_other_systems(name) {
                 self.omitted.push(format!(
-                    "the library {name} (it would act on behalf of the source)"
+                    "the library {name} (it would act on behalf of the source; see pgherd release-copy)"
                 ));
             } else if installed.is_some_and(|it| !it.join(format!("{name}.so")).exists()) {
                 self.omitted

@@ -11,7 +11,7 @@
 //! - What outlives a replacement: `own_files`, `replaced_data`.
 //! - Failed and interrupted operations: `operation_marker`, `rewind_marker`, `attempt`,
 //!   `interrupted`, `leftovers`.
-//! - `cluster_id` tells a copy from its source.
+//! - `cluster_id` tells a copy from its source, and `disabled` records what a copy does not run.
 //! - `duplicate_marker` keeps a member with a duplicate timeline ID stopped.
 //! - `table_changes` finds the tables that need an analysis.
 //! - `removal` is the only module that deletes database files.
@@ -21,6 +21,7 @@ pub(crate) mod attempt;
 pub mod cluster_id;
 pub(crate) mod contents;
 pub mod copy_layout;
+pub mod disabled;
 pub(crate) mod duplicate_marker;
 pub mod free_space;
 pub mod in_place;

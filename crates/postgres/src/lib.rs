@@ -37,10 +37,12 @@ pub use config_files::overrides::{dynamic_value, overrides};
 pub use config_files::parameter_validation::{
     ParameterReport, validate_changed_parameters, validate_local_parameters,
 };
+pub use config_files::preloaded::libraries as preloaded_libraries;
 pub use config_files::reload::{apply_dynamic, reload_config};
 pub use config_files::sync_names::apply as apply_sync;
 pub use config_files::write_check::unwritable_reason;
 pub use data_dir::contents::observe_data_directory;
+pub use data_dir::disabled::{Disabled, Subscription as DisabledSubscription};
 pub use data_dir::in_place::kept::discard as discard_kept_data;
 pub use data_dir::tool::words as command_words;
 pub use data_dir::wal::segment_check::run_if_requested as check_restored_segment;
@@ -87,6 +89,7 @@ pub use server::closed::{
 };
 pub use server::programs::parse_major_version;
 pub use server::scripts::{ScriptEnd, run_script};
+pub use server::session::{identifier as sql_identifier, literal as sql_literal};
 pub use server::state_dir::{StateDir, agent_runs, locate as state_dir_for};
 pub use server::{BootstrapCheck, Postgres};
 pub use settings::backup::{BackupSource, Location, REPLICA_METHOD, RepositoryOptions};

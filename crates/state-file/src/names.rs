@@ -129,6 +129,8 @@ pub const WITHOUT_STANDBY: &str = "without_standby";
 
 // Bootstrap and cloning
 
+/// The cluster whose database this member has run. While it exists, the member creates no empty one.
+pub const INITIALIZED: &str = "initialized";
 /// Marks an unfinished bootstrap, clone or restore, and identifies its process.
 pub const OPERATION: &str = "operation";
 /// Distinguishes the files of a failed clone or bootstrap from older ones.

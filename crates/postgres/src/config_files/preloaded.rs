@@ -30,39 +30,46 @@ pub fn acts_on_other_systems(library: &str) -> bool {
     name.is_some_and(|it| OUTWARD_LIBRARIES.contains(&it))
 }
 
-/// Removes such libraries from a restored configuration file in the data directory `dir`.
-pub(crate) fn remove_outward(server: &Postgres, dir: &Path, file: &Path) -> Outcome<()> {
+/// Removes such libraries from a restored configuration file in the data directory `dir`. Returns
+/// each parameter with its removed entries.
+pub(crate) fn remove_outward(
+    server: &Postgres,
+    dir: &Path,
+    file: &Path,
+) -> Outcome<Vec<(String, Vec<String>)>> {
     let text = files::read(file)?.unwrap_or_default();
-    let mut kept = Vec::new();
+    let (mut kept, mut all_removed) = (Vec::new(), Vec::new());
     for line in text.split_inclusive(|byte| *byte == b'\n') {
         match without_outward(&String::from_utf8_lossy(line)) {
-            Some((replacement, removed)) => {
+            Some((replacement, parameter, removed)) => {
                 log_warning!(
                     "{} was removed from the preloaded libraries in {}, because it would act on behalf of the source cluster",
-                    removed,
+                    removed.join(", "),
                     file.display(),
-                    hint = "if this cluster replaces the source, add it to that file again"
+                    hint = "if this cluster replaces the source, run pgherd release-copy"
                 );
                 kept.extend(replacement.bytes());
+                all_removed.push((parameter, removed));
             }
             None => kept.extend(line),
         }
     }
-    match kept == text {
-        true => Ok(()),
-        false => write_server_file(dir, file, &kept, server.options.run_as),
+    if kept != text {
+        write_server_file(dir, file, &kept, server.options.run_as)?;
     }
+    Ok(all_removed)
 }
 
-/// The new line and the removed entries, if there are any.
-fn without_outward(line: &str) -> Option<(String, String)> {
+/// The new line, its parameter and the removed entries, if there are any.
+fn without_outward(line: &str) -> Option<(String, String, Vec<String>)> {
     let (parameter, list) = setting(line).filter(|(name, _)| is_list(name))?;
     let select = |is_outward: bool| {
         let selected = libraries(&list).filter(|it| acts_on_other_systems(it.1) == is_outward);
-        Vec::from_iter(selected.map(|(entry, _)| entry)).join(", ")
+        Vec::from_iter(selected.map(|(entry, _)| entry.to_owned()))
     };
     let removed = Some(select(true)).filter(|it| !it.is_empty())?;
-    Some((render(&[(parameter, select(false))].into()), removed))
+    let line = render(&[(parameter.clone(), select(false).join(", "))].into());
+    Some((line, parameter, removed))
 }
 
 #[cfg(test)]
@@ -79,7 +86,8 @@ mod tests {
             ),
             ("'/opt/lib/spock.so,a,b'", "'a, b'"),
         ] {
-            let (line, _) = without_outward(&format!("Shared_Preload_Libraries={list}\n")).unwrap();
+            let (line, ..) =
+                without_outward(&format!("Shared_Preload_Libraries={list}\n")).unwrap();
             assert_eq!(line, format!("shared_preload_libraries = {kept}\n"));
         }
         for line in [

@@ -1,11 +1,13 @@
-//! The copy of the cluster's ID in the data directory, which outlasts a loss of the DCS.
+//! The copy of the cluster's ID in the data directory, which outlasts a loss of the DCS. A record in
+//! the state directory also outlasts a loss of both, and so tells a lost cluster from a new one.
 
 use super::tool::one_time_password;
 use crate::process::error::Outcome;
 use crate::server::entries::CLUSTER_ID;
 use crate::server::file_modes::write_server_file;
 use crate::server::{Postgres, files};
-use pgherd_types::ClusterId;
+use pgherd_state_file::names;
+use pgherd_types::{ClusterId, bail};
 use std::path::Path;
 
 pub fn draw(is_copy: bool) -> Outcome<ClusterId> {
@@ -27,4 +29,34 @@ pub fn store(server: &Postgres, dir: &Path, id: &ClusterId) -> Outcome<()> {
     }
     let text = format!("{}\n", serde_json::json!(id));
     write_server_file(dir, &dir.join(CLUSTER_ID), &text, server.options.run_as)
+}
+
+/// Records that this member runs the cluster's database.
+pub fn record_initialized(server: &Postgres) -> Outcome<()> {
+    match is_initialized(server)? {
+        true => Ok(()),
+        false => {
+            let file = server.state.path().join(names::INITIALIZED);
+            server.state.write(&file, &server.options.scope)
+        }
+    }
+}
+
+/// A record of another cluster does not count.
+fn is_initialized(server: &Postgres) -> Outcome<bool> {
+    let text = files::read(&server.state.path().join(names::INITIALIZED))?;
+    Ok(text.as_deref() == Some(server.options.scope.as_bytes()))
+}
+
+/// Fails if an empty database would replace a lost one.
+pub(crate) fn require_new_cluster(server: &Postgres) -> Outcome<()> {
+    match is_initialized(server)? {
+        true => bail!(
+            "refusing to create an empty database: this member has had the data of the cluster {}, which is now missing both here and in the DCS",
+            server.options.scope,
+            hint = "mount the data directory, start a member that has the data, or create the cluster from a backup; to begin again with an empty database, delete {}",
+            server.state.path().join(names::INITIALIZED).display()
+        ),
+        false => Ok(()),
+    }
 }

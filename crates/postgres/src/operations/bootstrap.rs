@@ -119,6 +119,7 @@ fn by_initdb(server: &Postgres, staging: &Path, control: &OperationControl) -> O
     if let Ok(Some(refusal)) = from_repository::stanza_conflict(&server.options, work, control) {
         return Err(refusal);
     }
+    cluster_id::require_new_cluster(server)?;
     let mut credentials = server.current().superuser.clone();
     if credentials.password.is_none() {
         credentials.password = Some(one_time_password()?);
@@ -162,7 +163,7 @@ async fn set_up(
     roles::make_superuser(&session, superuser, &script_password).await?;
     if is_new {
         if server.current().from_backup.is_some() {
-            from_repository::detach_subscriptions(&session).await?;
+            from_repository::detach_subscriptions(server, &server.staging(), &session).await?;
             from_repository::log_foreign_servers(private, &session, &login.credentials).await;
         }
         log_encoding(&session).await;

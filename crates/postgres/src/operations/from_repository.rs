@@ -5,6 +5,7 @@ use crate::config_files::ARCHIVE_LIBRARY_SINCE;
 use crate::config_files::config_paths::is_generated;
 use crate::config_files::preloaded;
 use crate::config_files::recovery_target::setting;
+use crate::data_dir::disabled::{Disabled, Subscription};
 use crate::data_dir::outside::{External, known_externals};
 use crate::data_dir::replaced_data::clear;
 use crate::data_dir::tool::Tool;
@@ -46,8 +47,7 @@ const ARCHIVE_PARAMETERS: [&str; 6] = [
 const FOREIGN_SERVERS: &str = "SELECT quote_ident(srvname) FROM pg_foreign_server ORDER BY 1";
 const DETACH_SUBSCRIPTIONS: &str = "UPDATE pg_subscription s SET subenabled = false, subslotname = NULL \
     FROM pg_subscription former, pg_database d WHERE former.oid = s.oid AND d.oid = s.subdbid AND former.subslotname IS NOT NULL \
-    RETURNING d.datname, format('ALTER SUBSCRIPTION %I SET (slot_name = %L);', s.subname, former.subslotname) \
-    || CASE WHEN former.subenabled THEN format(' ALTER SUBSCRIPTION %I ENABLE;', s.subname) ELSE '' END";
+    RETURNING d.datname, s.subname, former.subslotname, former.subenabled";
 
 /// Replaces the files that differ from the backup. The member's own files must have been saved, and
 /// the directory marked as incomplete. `parts` are the member's WAL directory and tablespaces.
@@ -262,15 +262,28 @@ pub(super) fn require_unused_tablespaces(
 
 /// The publisher cannot tell a copy from its source. Without the name of the slot, even
 /// `DROP SUBSCRIPTION` leaves that alone.
-pub(crate) async fn detach_subscriptions(session: &Session) -> Outcome<()> {
+pub(crate) async fn detach_subscriptions(
+    server: &Postgres,
+    dir: &Path,
+    session: &Session,
+) -> Outcome<()> {
     let rows = session.rows(DETACH_SUBSCRIPTIONS, STATEMENT_TIMEOUT).await;
     for row in rows.tried(|| "disable the subscriptions".to_owned())? {
+        let [database, name, slot, enabled] =
+            [0, 1, 2, 3].map(|it| row.get(it).unwrap_or_default().to_owned());
         log_warning!(
-            "a subscription in the database {} was disabled, because the source cluster may still use its slot",
-            row.get(0).unwrap_or_default(),
-            hint = "if this cluster replaces the source, run {}",
-            row.get(1).unwrap_or_default()
+            "the subscription {name:?} in the database {database:?} was disabled, because the source cluster may still use its slot {slot}",
+            hint = "if this cluster replaces the source, run pgherd release-copy"
         );
+        Disabled::update(server, dir, |record| {
+            (record.subscriptions).retain(|it| it.database != database || it.name != name);
+            record.subscriptions.push(Subscription {
+                database,
+                name,
+                slot,
+                was_enabled: enabled == "t",
+            });
+        })?;
     }
     Ok(())
 }
@@ -351,7 +364,15 @@ fn detach(server: &Postgres, dir: &Path) -> Outcome<()> {
                         .contains(&name.strip_prefix("pgherd.suspended_").unwrap_or(name))
             };
             crate::config_files::auto_conf::remove_from(server, dir, &file, is_unwanted)?;
-            preloaded::remove_outward(server, dir, &file)?;
+            for (parameter, removed) in preloaded::remove_outward(server, dir, &file)? {
+                Disabled::update(server, dir, |record| {
+                    record
+                        .libraries
+                        .entry(parameter)
+                        .or_default()
+                        .extend(removed);
+                })?;
+            }
         }
     }
     Ok(())

@@ -34,7 +34,7 @@ const UPGRADE_LOGS: &str = "pg_upgrade_output.d";
 /// The probe of the disk checks.
 const PROBE: &str = "pgsql_tmp.pgherd";
 const RESERVE: &str = pgherd_disks::RESERVE_IN_DATA_DIR;
-const RUNTIME: [&str; 22] = [
+const RUNTIME: [&str; 23] = [
     // An interrupted restore of pgBackRest leaves these two.
     "backup.manifest",
     "backup.manifest.pgbackrest.tmp",
@@ -43,6 +43,7 @@ const RUNTIME: [&str; 22] = [
     "backup_manifest",
     CLUSTER_ID,
     "current_logfiles",
+    DISABLED,
     DUPLICATE_MARKER,
     "lost+found",
     UPGRADE_LOGS,
@@ -85,6 +86,8 @@ const TEMPORARY_PREFIX: &str = "pgsql_tmp";
 
 /// See `data_dir/cluster_id.rs`.
 pub(crate) const CLUSTER_ID: &str = "pgherd.cluster_id";
+/// See `data_dir/disabled.rs`.
+pub(crate) const DISABLED: &str = "pgherd.disabled.json";
 /// See `data_dir/duplicate_marker.rs`.
 pub(crate) const DUPLICATE_MARKER: &str = "pgherd.duplicate_timeline";
 /// Describes the last major upgrade of the cluster (`upgrade/archive.rs`).

@@ -236,7 +236,7 @@ pub(crate) fn login(options: &PostgresOptions, credentials: &Credentials) -> Con
 }
 
 /// Quotes a name for SQL.
-pub(crate) fn identifier(name: &str) -> String {
+pub fn identifier(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
