@@ -31,6 +31,7 @@ use pgherd_types::{
     Role, Server, SystemId, Timeline, WallTime, bail, err,
 };
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -44,6 +45,9 @@ const ARCHIVER_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A standby that has not streamed for this long reads the archive. No failover takes as long once
 /// the cluster has a leader again.
 const ARCHIVE_REQUEST_DELAY: Duration = Duration::from_secs(10);
+/// A member that was promoted outside pgherd has archived its history file by then.
+const STRAY_SURVEY_DELAY: Duration = Duration::from_secs(5);
+
 fn not_primary() -> Error {
     err!(
         "only a running primary takes backups",
@@ -60,6 +64,8 @@ pub struct BackupKeeper {
     repository: Option<RepositoryOptions>,
     /// The ID in the DCS at the last tick.
     cluster_id: Option<ClusterId>,
+    /// The timeline of a member that was promoted outside pgherd, and when it was first seen.
+    stray: Option<(Timeline, Instant)>,
     duty: Duty,
     /// The last survey in this duty.
     survey: Option<Surveyed>,
@@ -110,6 +116,8 @@ struct Surveyed {
     leaders_label: Option<String>,
     /// No primary was running, so this member has reported in its place.
     is_substitute: bool,
+    /// It was to record foreign timelines.
+    was_recording: bool,
     result: Result<Survey>,
 }
 
@@ -163,6 +171,7 @@ impl BackupKeeper {
             reported,
             events,
             cluster_id: None,
+            stray: None,
             duty: Duty::None,
             survey: None,
             surveying_since: None,
@@ -196,6 +205,9 @@ impl BackupKeeper {
         if let Some(cluster) = status.cluster().filter(|it| it.id != self.cluster_id) {
             (self.cluster_id, self.is_outdated) = (cluster.id.clone(), true);
         }
+        if status.stray_timeline != self.stray.map(|(timeline, _)| timeline) {
+            self.stray = status.stray_timeline.map(|timeline| (timeline, now));
+        }
         let is_running = is_running(&status);
         let is_primary = matches!(duty, Duty::Primary(..));
         self.watch_stream(&status, now);
@@ -228,10 +240,25 @@ impl BackupKeeper {
                     || leaders_label(status).is_some_and(|it| last.leaders_label != Some(it))
             }
             Ok(_) => {
+                let stray_archived_at = self.stray.map(|(_, at)| at + STRAY_SURVEY_DELAY);
+                let must_record = stray_archived_at
+                    .is_some_and(|at| last.began_at < at && at <= now)
+                    || !(last.was_recording || self.foreign_timelines(status).is_empty());
                 self.attempts.is_idle()
-                    && (self.attempts.has_request() || self.scheduled(now).is_some())
+                    && (must_record || self.attempts.has_request() || self.scheduled(now).is_some())
             }
         }
+    }
+
+    /// The unrecorded timelines of the last survey, if the leader lock has been renewed since. No
+    /// successor can then have archived them. A running backup prevents the record.
+    fn foreign_timelines(&self, status: &NodeStatus) -> BTreeSet<Timeline> {
+        let is_confirmed =
+            |it: &&Surveyed| status.leader_until > Some(it.ended_at + status.settings.ttl);
+        let confirmed = self.survey.as_ref().filter(is_confirmed);
+        let survey = confirmed.and_then(|it| it.result.as_ref().ok());
+        let found = survey.filter(|_| self.attempts.running().is_none());
+        found.map(|it| it.unrecorded.clone()).unwrap_or_default()
     }
 
     fn begin_survey(&mut self, status: &NodeStatus, ctx: &mut Context<Self>) {
@@ -240,7 +267,8 @@ impl BackupKeeper {
         let leaders_label = leaders_label(status);
         let (timeline, leader_has_backup) = (self.timeline(), leaders_label.is_some());
         let is_substitute = timeline.is_none() && (duty != Duty::Standby || !has_primary(status));
-        let id = self.cluster_id.clone();
+        let (id, foreign) = (self.cluster_id.clone(), self.foreign_timelines(status));
+        let was_recording = !foreign.is_empty();
         let work = async move {
             let Some(timeline) = timeline else {
                 let survey = on_thread(move |control| {
@@ -258,7 +286,7 @@ impl BackupKeeper {
             (
                 archiver,
                 on_thread(move |control| {
-                    survey_as_primary(&server, id.as_ref(), timeline, control)
+                    survey_as_primary(&server, id.as_ref(), timeline, &foreign, control)
                 })
                 .await,
             )
@@ -282,6 +310,7 @@ impl BackupKeeper {
                     ended_at,
                     leaders_label,
                     is_substitute,
+                    was_recording,
                     result,
                 });
                 keeper.after_survey(ctx);

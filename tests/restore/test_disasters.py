@@ -3,7 +3,6 @@
 import os
 import shutil
 import subprocess
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -240,42 +239,28 @@ def test_a_copy_spares_the_tablespaces_of_a_source_on_the_same_machine(single: B
         wait_until("the bootstrap is refused", lambda: f"would overwrite the tablespace {location}" in node.log())
 
 
-def test_a_restore_does_not_follow_a_standby_that_was_promoted_outside_pgherd(scratch_dir: Path, pgherd: Product) -> None:
-    with BackupCluster(scratch_dir, pgherd, merged(ASYNCHRONOUS, {"postgresql": {"use_pg_rewind": True}}), 2) as cluster:
-        primary = cluster.bootstrap()
-        (standby,) = cluster.others(primary)
-        cluster.mark("a")
-        cluster.wait_for_replay()
-        cluster.run("pause", "--wait")
-        standby.query("SELECT pg_promote()")
-        (history,) = wait_until("its history file is archived", lambda: list(cluster.repository.glob("archive/test/*/00000002.history")))
-        cluster.run("resume", "--wait")
-        # A target within a second of a promotion is refused for another reason.
-        wait_until("the promotion is in the past", lambda: time.time() > history.stat().st_mtime + 2)
-        after_b = cluster.mark("b")[:3]
-        cluster.mark("c")
-        primary.rest.request("POST", "/backup", {"kind": "wal"}).expect(200)
+@pytest.mark.parametrize("is_dynamic", [False, True], ids=["alter_system", "dynamic"])
+def test_a_copy_runs_the_jobs_of_its_source_only_after_its_release(scratch_dir: Path, pgherd: Product, is_dynamic: bool) -> None:
+    def preloading(libraries: str) -> Config:
+        return merged(ASYNCHRONOUS, {"postgresql": {"parameters": {"shared_preload_libraries": libraries}}}) if is_dynamic else ASYNCHRONOUS
 
-        into = make_directory(scratch_dir / "copies") / "copy"
-        for target in (LATEST[:2], after_b):
-            refusal = cluster.run(*target, "--into", str(into), "--port", str(free_port()), exit_code=1)
-            assert "--timeline 1" in refusal and "--timeline 2" in refusal, refusal
-        assert "on timeline 1" in cluster.run(*LATEST, "--check", "--keep", "none", "--timeline", "1")
-
-
-def test_a_copy_does_not_run_the_jobs_of_its_source(scratch_dir: Path, pgherd: Product) -> None:
-    with BackupCluster(make_directory(scratch_dir / "source"), pgherd, ASYNCHRONOUS, 1) as source:
+    with BackupCluster(make_directory(scratch_dir / "source"), pgherd, preloading("pg_cron, pg_stat_statements"), 1) as source:
         primary = source.bootstrap()
-        primary.query("ALTER SYSTEM SET shared_preload_libraries = pg_cron, pg_stat_statements")
+        assert "Nothing is disabled" in source.run("release-copy")
+        if not is_dynamic:
+            primary.query("ALTER SYSTEM SET shared_preload_libraries = pg_cron, pg_stat_statements")
         source.run("restart", source.scope, "--force")
         source.wait_settled(OLD).query("CREATE EXTENSION pg_cron")
         primary.query("CREATE FOREIGN DATA WRAPPER remote; CREATE SERVER billing FOREIGN DATA WRAPPER remote", dbname="template1")
+        # Both members of the copy would have the same location.
+        primary.query("DROP TABLE accounts")
+        primary.query("DROP TABLESPACE fast")
         source.run("backup")
         primary.kill()
-    shutil.rmtree(primary.tablespace)
 
-    copy = BackupCluster(make_directory(scratch_dir / "copy"), pgherd, ASYNCHRONOUS, 1)
-    copy.nodes[0].overrides = {"bootstrap": {"from_backup": source.backup}}
+    copy = BackupCluster(make_directory(scratch_dir / "copy"), pgherd, preloading("pg_stat_statements"), 2)
+    for node in copy.nodes:
+        node.overrides = {"bootstrap": {"from_backup": source.backup}}
     with copy:
         copy.start()
         node = copy.wait_settled(OLD)
@@ -283,6 +268,16 @@ def test_a_copy_does_not_run_the_jobs_of_its_source(scratch_dir: Path, pgherd: P
         assert "pg_cron" in node.log()
         assert [line for line in node.log().splitlines() if "foreign servers" in line and "template1" in line and "billing" in line]
         assert "pg_cron cannot be used" not in " ".join(copy.cli("doctor").stdout.split())
+
+        (standby,) = copy.others(node)
+        copy.wait_until_eligible(standby)
+        copy.run("switchover", "--candidate", standby.name, "--force")
+        copy.wait_settled(OLD)
+        assert "restart" in copy.run("release-copy", "--force")
+        wait_until("nothing is left to release", lambda: "Nothing is disabled" in copy.cli("release-copy", "--force").stdout)
+        copy.run("restart", copy.scope, "--rolling", "--force")
+        copy.wait_settled(OLD)
+        assert [node.scalar("SHOW shared_preload_libraries") for node in copy.nodes] == ["pg_stat_statements, pg_cron"] * 2
 
 
 def init(home: Path, pgherd: Product, *options: object, **variables: str) -> tuple[str, Config]:
@@ -338,6 +333,8 @@ def test_a_copy_has_the_parameters_of_its_source_but_not_its_subscriptions(scrat
         assert {name: node.scalar(f"SHOW {name}") for name in (*parameters, "timezone")} == parameters | {"timezone": "Asia/Tokyo"}
         assert node.query("SELECT subenabled, subslotname FROM pg_subscription") == [(False, None)]
         assert "apply worker" not in (node.store_dir.parent / "postgres.log").read_text()
-        assert "ALTER SUBSCRIPTION feed ENABLE" in node.log() and "written at" in node.log()
+        assert "pgherd release-copy" in node.log() and "written at" in node.log()
         node.query("COMMIT PREPARED 'a'")
         copy.assert_tables("a")
+        assert "subscribed tables lack" in copy.run("release-copy", "--force")
+        assert node.query("SELECT subenabled, subslotname FROM pg_subscription") == [(True, "feed")]

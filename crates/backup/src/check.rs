@@ -58,10 +58,10 @@ pub fn check(
     }
     let contents = Contents::with_local_wal(&repository, Tail::Continued)?;
     let timeline = control_data(server)?.wal_timeline();
-    if let (Some(cause), None) = (
-        contents.archive.foreign_timeline(timeline),
-        query.target.timeline,
-    ) {
+    if let Some(cause) = contents.archive.foreign_timeline(timeline)
+        && contents.archive.latest_timeline() > timeline
+        && query.target.timeline.is_none()
+    {
         return Err(OperationError::failed(cause));
     }
     let current = contents

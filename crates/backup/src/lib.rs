@@ -1,6 +1,7 @@
 //! Backups and point-in-time recovery with pgBackRest (docs/operate/backups.md).
 //!
 //! - `stanza` prepares the repository, `owner` keeps other clusters out of it, and `survey` inspects it.
+//! - `lineage` records which timelines are the cluster's own.
 //! - `archiver` watches the primary's archiver, and `backlog` archives what that has left.
 //! - `take` runs a backup, and `expire` removes old ones.
 //! - `check` finds the target of a restore, and `in_place` carries out its steps.
@@ -13,6 +14,7 @@ mod check;
 mod copy;
 mod expire;
 mod in_place;
+mod lineage;
 mod owner;
 mod source;
 pub mod stanza;

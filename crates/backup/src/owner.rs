@@ -75,14 +75,10 @@ pub(super) fn claim_if_unowned(
     }
 }
 
-/// The claim that a new backup carries. Fails unless this cluster may write into the stanza.
-pub(super) fn claim_for_backup(
-    server: &Postgres,
-    repository: &Repository<'_>,
-) -> Outcome<Option<Claim>> {
-    repository.require_ownership()?;
+/// The claim that a new backup carries.
+pub(super) fn claim_for_backup(server: &Postgres, catalog: &Catalog) -> Outcome<Option<Claim>> {
     let own = own_id(server, None)?.map(|it| Claim::new(&it.id, None));
-    Ok(repository.catalog_of(None)?.owner.or(own))
+    Ok(catalog.owner.clone().or(own))
 }
 
 /// On an operator's request. `timeline` is that of the local primary.
@@ -108,10 +104,10 @@ pub fn take_over(
         archive.timelines.contains_key(&own.timeline)
             && archive.history(own.timeline).tip().from != own.from
     });
-    if is_different || archive.latest_timeline() > timeline {
+    if is_different || archive.latest_of_all() > timeline {
         bail!(
             "the other cluster has archived timelines up to {}, which a restore could confuse with this cluster's timeline {timeline}",
-            archive.latest_timeline(),
+            archive.latest_of_all(),
             hint = "give this cluster a repository of its own"
         );
     }

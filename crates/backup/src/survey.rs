@@ -1,6 +1,6 @@
 //! Prepares the repository for the primary, and reports what can be recovered from it.
 
-use super::{owner, stanza};
+use super::{lineage, owner, stanza};
 use pgherd_postgres::config_files::restore_command;
 use pgherd_postgres::data_dir::removal::remove_entry;
 use pgherd_postgres::data_dir::wal::timeline_files;
@@ -15,6 +15,7 @@ use pgherd_postgres::repository::version::require_support;
 use pgherd_postgres::server::control_data::major_version;
 use pgherd_postgres::server::{Postgres, archive_status};
 use pgherd_types::{ClusterId, Error, Timeline, WallTime, err};
+use std::collections::BTreeSet;
 
 /// The repository as one member sees it. A standby only lists the backups and the timelines.
 #[derive(Clone, Debug, Default)]
@@ -36,6 +37,8 @@ pub struct Survey {
     pub is_full: bool,
     /// Why another cluster seems to use the stanza.
     pub foreign_timeline: Option<Error>,
+    /// The timelines above the primary's that are not recorded as foreign yet.
+    pub unrecorded: BTreeSet<Timeline>,
     /// About pgBackRest's version and configuration.
     pub warnings: Vec<Error>,
 }
@@ -141,14 +144,18 @@ fn list(server: &Postgres, repository: &Repository<'_>, id: Option<&ClusterId>) 
     })
 }
 
-/// Creates the stanza if it is missing, and fills gaps in the archive from `pg_wal`.
+/// Creates the stanza if it is missing, fills gaps in the archive from `pg_wal`, and records this
+/// timeline and the `foreign` ones.
 pub fn of_primary(
     server: &Postgres,
     id: Option<&ClusterId>,
     timeline: Timeline,
+    foreign: &BTreeSet<Timeline>,
     control: &OperationControl,
 ) -> Outcome<Survey> {
-    with_warnings(server, control, |it| maintain(server, it, id, timeline))
+    with_warnings(server, control, |it| {
+        maintain(server, it, id, timeline, foreign)
+    })
 }
 
 fn maintain(
@@ -156,6 +163,7 @@ fn maintain(
     repository: &Repository<'_>,
     id: Option<&ClusterId>,
     timeline: Timeline,
+    foreign: &BTreeSet<Timeline>,
 ) -> Outcome<Survey> {
     let dir = &server.options.data_dir;
     let catalog = match repository.catalog()? {
@@ -185,8 +193,15 @@ fn maintain(
             contents = Contents::read(repository, dir)?;
         }
     }
+    // The next survey repeats it, and the backups are usable meanwhile.
+    if !repository.is_full()
+        && let Err(cause) = lineage::record(&mut contents, timeline, foreign)
+    {
+        log::warn!("{cause}");
+    }
     contents.archive.omit_premature(&contents.catalog);
     Ok(Survey {
+        unrecorded: lineage::unrecorded(&contents, timeline),
         foreign_timeline: contents.archive.foreign_timeline(timeline),
         ..summarize(&contents, &contents.archive.history_in(dir, timeline), next)?
     })

@@ -55,7 +55,9 @@ pub fn take(
 /// block incremental backup, and every dependent backup fails. One that copies whole files reads no
 /// map, and repairs the chain.
 fn copy_files(server: &Postgres, repository: &Repository<'_>, kind: BackupKind) -> Outcome<()> {
-    let claim = owner::claim_for_backup(server, repository)?;
+    repository.require_ownership()?;
+    let catalog = repository.catalog_of(None)?;
+    let claim = owner::claim_for_backup(server, &catalog)?;
     let run = |option: Option<&str>| {
         let mut command = repository.verbose_command("backup", "detail");
         repository.connect(&mut command, server)?;
@@ -67,6 +69,7 @@ fn copy_files(server: &Postgres, repository: &Repository<'_>, kind: BackupKind) 
         command.arg("--no-expire-auto").args(option);
         command.arg(format!("--annotation={MEMBER}={}", server.options.name));
         command.args(claim.as_ref().map(Claim::argument));
+        command.arg(catalog.lineage.argument());
         let log = log_path(server);
         (repository.run_logged(command, "take the backup", &log, LONG_LIMIT)).map(drop)
     };

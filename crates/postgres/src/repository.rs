@@ -1,7 +1,7 @@
 //! Runs pgBackRest for one repository, and interprets its contents.
 //!
 //! - `catalog` is the list of backups, and `archive` the index of the archived WAL.
-//! - `claim` names the cluster that owns the stanza.
+//! - `claim` names the cluster that owns the stanza, and `lineage` its timelines.
 //! - `output` parses the messages of a command, and `version` checks the installed binary.
 //! - `records` reads commits from the archive, and `skeleton` the control file from a backup.
 //! - `resolve` turns an operator's target into a backup, a timeline and a WAL position.
@@ -12,6 +12,7 @@ pub mod archive;
 pub mod catalog;
 pub mod claim;
 pub mod copy_plan;
+pub mod lineage;
 pub(crate) mod output;
 mod push_lock;
 pub mod records;

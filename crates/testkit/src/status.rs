@@ -56,6 +56,7 @@ pub fn replica() -> NodeStatus {
         lacks_wal: false,
         has_abandoned_data: false,
         is_unverified: false,
+        stray_timeline: None,
         commits_wait_since: None,
         lease: None,
         troubles: Vec::new(),

@@ -57,6 +57,9 @@ pub struct MemberDoc {
     /// pgherd extension: the member has seen the DCS go back in time, and no leader has repaired
     /// the keys yet. Holds the highest timeline that had been reserved.
     pub dcs_rollback: Option<Timeline>,
+    /// pgherd extension: the timeline to which the member was promoted outside pgherd, until the
+    /// cluster has passed it.
+    pub stray_timeline: Option<Timeline>,
     /// pgherd extension, on a leader in a synchronous mode: the effective
     /// `synchronous_standby_names`.
     pub sync_names: Option<String>,

@@ -47,6 +47,8 @@ pub struct NodeStatus {
     pub reinitialization: Option<crate::Reinitialization>,
     /// Until when the node may report itself as the leader; `None` if it may not.
     pub leader_until: Option<Instant>,
+    /// The highest timeline to which a member was seen to be promoted outside pgherd.
+    pub stray_timeline: Option<Timeline>,
     /// This agent's lease in the DCS.
     pub lease: Option<LeaseId>,
     /// This node has bootstrapped the cluster, and PostgreSQL does not accept connections yet.

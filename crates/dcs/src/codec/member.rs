@@ -126,6 +126,7 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
             .text("pgherd_ineligible", faults)
             .map(Error::from_wire),
         dcs_rollback: document.or_default("pgherd_dcs_rollback"),
+        stray_timeline: document.or_default("pgherd_stray_timeline"),
         sync_names: document.text("pgherd_sync_names", faults),
         slot: document.text("pgherd_slot", faults),
         replay_held_up: is_true("pgherd_replay_held_up"),
@@ -338,6 +339,7 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
     put("pgherd_replay_held_up", flag(doc.replay_held_up));
     put("pgherd_ineligible", json!(doc.ineligible));
     put("pgherd_dcs_rollback", json!(doc.dcs_rollback));
+    put("pgherd_stray_timeline", json!(doc.stray_timeline));
     put("pgherd_host", json!(doc.host));
     put("pgherd_consumer_slots", json!(doc.consumer_slots));
     put("pgherd_etcd_ms", json!(doc.etcd_ms));

@@ -99,6 +99,7 @@ fn full_member() -> MemberDoc {
         early_failover: true,
         replay_held_up: true,
         dcs_rollback: None,
+        stray_timeline: None,
         poolers: Some(MemberPoolers {
             count: 2,
             pause: Some(PauseRequest { number: 7, beat: 1 }),

@@ -519,6 +519,22 @@ mod tests {
     }
 
     #[test]
+    fn the_timeline_of_a_promotion_outside_pgherd_is_not_reserved() {
+        let (seen, now) = replica()
+            .with_member("c", |doc| doc.stray_timeline = Some(Timeline(8)))
+            .build();
+        let case = replica().locked().with_view(|view| {
+            (view.history).cluster_read(None, seen.cluster.get().unwrap(), now.mono);
+        });
+        let decision = check(case, "Write ReserveTimeline", "ReservingTimeline");
+        let timeline = Timeline(9);
+        assert_eq!(
+            decision.reason,
+            crate::Reason::ReservingTimeline { timeline }
+        );
+    }
+
+    #[test]
     fn the_cause_of_a_refused_acquisition_is_reported() {
         let (mut view, now) = primary().unlocked().build();
         let acquire = decide(&view, now);

@@ -15,6 +15,7 @@
 //! - Neither does the source of a standby cluster, so the standby leader reserves every ID that it
 //!   sees in a member key. The promotion of a standby cluster also skips 16 IDs, which the source
 //!   may have used in failovers that no member has seen.
+//! - Nor does a promotion outside pgherd, so that member publishes the ID, and all remember it.
 //! - A DCS that was restored from a backup may have lost reservations, so a new leader skips every
 //!   ID that its agent has seen.
 //!
@@ -89,9 +90,11 @@ pub(crate) fn of_source(view: &View) -> Option<Timeline> {
     follows_source(view).then(|| view.peers.highest_timeline())?
 }
 
-/// The highest timeline that was used without a reservation, by that source or in the WAL archive.
+/// The highest timeline that was used without a reservation: by that source, in the WAL archive, or
+/// by a member that was promoted outside pgherd.
 pub(crate) fn used_elsewhere(view: &View) -> Option<Timeline> {
-    of_source(view).max(view.serving().and_then(|it| it.used_timeline))
+    let archived = view.serving().and_then(|it| it.used_timeline);
+    (of_source(view).max(archived)).max(view.history.stray_timeline())
 }
 
 /// Each database skips a different number of IDs, because two survivors may each be recovered

@@ -80,6 +80,8 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
             .rollback()
             .filter(|rollback| rollback.is_witnessed)
             .map(|rollback| rollback.timeline),
+        stray_timeline: (view.history.own_stray_timeline())
+            .filter(|it| Some(*it) > view.history.highest_timeline()),
         replay_held_up: running.is_some_and(|r| r.replay_held_up.is_some()),
         sync_names: running
             .filter(|r| {

@@ -36,6 +36,7 @@ pub fn of(view: &View, reason: &Reason, now: Now) -> NodeStatus {
         settings: view.settings.clone(),
         system_id: view.system_id(),
         timeline,
+        stray_timeline: view.history.stray_timeline(),
         operation: operation.map(Operation::name),
         is_fast_shutdown: operation == Some(&Operation::FAST_STOP),
         is_suspended: view.server.is_suspended(),

@@ -1,6 +1,6 @@
 //! What successive reads of the DCS show and a single one does not.
 
-use pgherd_types::{Cluster, Instant, MemberName, Revision, Settings, Timeline};
+use pgherd_types::{Cluster, Instant, Member, MemberName, Revision, Settings, Timeline};
 
 #[derive(Clone, Debug, Default)]
 pub struct ClusterHistory {
@@ -8,6 +8,8 @@ pub struct ClusterHistory {
     /// The previous leader, and when it was seen to have lost the lock.
     previous_leader: Option<(MemberName, Instant)>,
     highest_timeline: Option<Timeline>,
+    stray_timeline: Option<Timeline>,
+    own_stray_timeline: Option<Timeline>,
     /// The revision of the `failover` key, and when it was first seen.
     request: Option<(Revision, Instant)>,
     was_standby_cluster: bool,
@@ -37,6 +39,25 @@ impl ClusterHistory {
         self.highest_timeline
     }
 
+    /// The highest timeline that a member has published after a promotion outside pgherd. Its history
+    /// file may be in the WAL archive, even after the member has been rewound.
+    pub fn stray_timeline(&self) -> Option<Timeline> {
+        self.stray_timeline.max(self.own_stray_timeline)
+    }
+
+    /// Like `stray_timeline`, for this member alone.
+    pub fn own_stray_timeline(&self) -> Option<Timeline> {
+        self.own_stray_timeline
+    }
+
+    /// The local server is a primary on this timeline, although another member is the leader.
+    pub fn primary_beside_leader(&mut self, timeline: Option<Timeline>, leader: &Member) {
+        let known = self.highest_timeline.max(leader.doc.timeline);
+        if known.is_some() && timeline > known {
+            self.own_stray_timeline = self.own_stray_timeline.max(timeline);
+        }
+    }
+
     /// When the current request for a switchover or failover was first seen.
     pub fn request_seen_at(&self) -> Option<Instant> {
         self.request.map(|(_, at)| at)
@@ -59,6 +80,8 @@ impl ClusterHistory {
 
     pub fn cluster_read(&mut self, before: Option<&Cluster>, cluster: &Cluster, now: Instant) {
         self.timeline_seen(cluster.latest_timeline());
+        let published = cluster.members.values().map(|it| it.doc.stray_timeline);
+        self.stray_timeline = published.fold(self.stray_timeline, Option::max);
         self.request_seen(cluster.failover.as_ref().map(|key| key.mod_revision), now);
         let holder = cluster.leader.as_ref().map(|key| &key.name);
         let before = before.and_then(|before| before.leader.as_ref());
@@ -75,6 +98,7 @@ impl ClusterHistory {
     /// The cluster has another system identifier, whose timelines begin at 1.
     pub fn forget_timelines(&mut self) {
         self.highest_timeline = None;
+        (self.stray_timeline, self.own_stray_timeline) = (None, None);
     }
 
     pub fn timeline_seen(&mut self, timeline: Option<Timeline>) {

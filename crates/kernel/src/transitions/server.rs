@@ -61,6 +61,10 @@ impl View {
             None => self.cluster_operation.has_streamed &= state.server != Server::Stopped,
         }
         let primary = state.serving().filter(|running| !running.in_recovery);
+        let leader = self.cluster.get().and_then(|it| it.leader_member());
+        if let Some((primary, leader)) = primary.zip(leader.filter(|it| it.name != self.me.name)) {
+            self.history.primary_beside_leader(primary.timeline, leader);
+        }
         self.disks
             .wal_observed(primary.map(|running| running.flushed), at);
         self.record_standby_latency(&state);

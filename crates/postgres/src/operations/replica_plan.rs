@@ -81,7 +81,7 @@ impl ReplicaPlan {
             };
             let mut archive = repository.archive(&catalog, files)?;
             archive.omit_premature(&catalog);
-            if archive.latest_timeline() >= Timeline(source.timeline)
+            if archive.latest_of_all() >= Timeline(source.timeline)
                 || catalog.backups.is_empty()
                 || Instant::now() >= deadline
             {
@@ -97,7 +97,7 @@ impl ReplicaPlan {
         let history = archive.history(timeline);
         let backup = history
             .usable_backup(catalog)
-            .filter(|backup| !backup.is_damaged && archive.latest_timeline() == timeline)
+            .filter(|backup| !backup.is_damaged && archive.latest_of_all() == timeline)
             .ok_or_else(|| {
                 err!(
                     "the repository has no undamaged backup with complete WAL up to timeline {timeline}"

@@ -25,6 +25,8 @@ pub struct Archive {
     pub timelines: BTreeMap<Timeline, ArchivedTimeline>,
     /// Including them.
     pub highest_timeline: Timeline,
+    /// Those that are recorded as not the cluster's own. A restore follows one only on request.
+    pub foreign: BTreeSet<Timeline>,
     /// The files that only this member has, by their names in the archive.
     pub local: BTreeMap<String, PathBuf>,
 }
@@ -86,6 +88,7 @@ impl Repository<'_> {
         command.args(["--recurse", &dir]);
         let entries: BTreeMap<String, Entry> = self.run_json(command, "list the archived WAL")?;
         let mut archive = Archive::new(files);
+        archive.foreign.clone_from(&catalog.lineage.foreign);
         let mut expired: BTreeSet<_> = files::readable_entries(&self.work)
             .map(|it| it.path())
             .filter(|it| it.extension().is_some_and(|it| it == "history"))
@@ -136,6 +139,7 @@ impl Archive {
             files,
             timelines: BTreeMap::new(),
             highest_timeline: Timeline(1),
+            foreign: BTreeSet::new(),
             local: BTreeMap::new(),
         }
     }
@@ -203,7 +207,19 @@ impl Archive {
         })
     }
 
+    /// The timelines that are not recorded as foreign, the newest first.
+    pub fn own_timelines(&self) -> impl Iterator<Item = (&Timeline, &ArchivedTimeline)> {
+        let all = self.timelines.iter().rev();
+        all.filter(|(timeline, _)| !self.foreign.contains(timeline))
+    }
+
+    /// The timeline on which the cluster has continued.
     pub fn latest_timeline(&self) -> Timeline {
+        self.own_timelines().next().map_or(Timeline(1), |it| *it.0)
+    }
+
+    /// What `recovery_target_timeline = latest` selects.
+    pub fn latest_of_all(&self) -> Timeline {
         self.timelines
             .keys()
             .next_back()
@@ -225,12 +241,16 @@ impl Archive {
         })
     }
 
-    /// Describes a timeline above that of the primary. Only another cluster can have archived it.
+    /// Describes a timeline above that of the primary. Only another server can have archived it.
     pub fn foreign_timeline(&self, own: Timeline) -> Option<Error> {
-        let latest = Some(self.latest_timeline()).filter(|it| *it > own)?;
+        let latest = Some(self.latest_of_all()).filter(|it| *it > own)?;
+        let consequence = match self.latest_timeline() > own {
+            true => "restore only with --timeline for now",
+            false => "pgherd restore ignores that timeline, but other tools follow it",
+        };
         Some(err!(
             "the archive has timeline {latest}, but the primary is on timeline {own}, so a copy of this cluster, or a member that was promoted outside pgherd, has written into the repository",
-            hint = "give a copy its own repository; until the next switchover, restore only with --timeline"
+            hint = "{consequence}; give a copy its own repository, and run a switchover"
         ))
     }
 
@@ -245,7 +265,9 @@ impl Archive {
             let (number, _) = segments.find(|(_, it)| it.archived_at >= since)?;
             Some((*other, fork.max(self.files.begin_of(*number))))
         };
-        self.timelines.range(..timeline).filter_map(rival).collect()
+        let earlier = self.timelines.range(..timeline);
+        let candidates = earlier.filter(|(other, _)| !self.foreign.contains(other));
+        candidates.filter_map(rival).collect()
     }
 
     pub fn history(&self, timeline: Timeline) -> History<'_> {

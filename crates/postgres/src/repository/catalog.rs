@@ -1,7 +1,8 @@
 //! The backups of a stanza, from `pgbackrest info`.
 
 use super::Repository;
-use super::claim::{ANNOTATION, Claim};
+use super::claim::{self, Claim};
+use super::lineage::{self, Lineage};
 use crate::data_dir::wal::wal_files::number_in;
 use crate::process::error::Outcome;
 use pgherd_types::{BackupKind, Lsn, SystemId, Timeline, WallTime, bail, err};
@@ -57,6 +58,7 @@ pub struct Catalog {
     /// The size of a WAL segment, derived from the backups' positions and file names.
     pub segment_bytes: u64,
     pub owner: Option<Claim>,
+    pub lineage: Lineage,
 }
 
 impl Catalog {
@@ -185,7 +187,11 @@ impl BackupInfo {
     }
 
     fn claim(&self) -> Option<Claim> {
-        Claim::parse(self.details.annotation.get(ANNOTATION)?)
+        Claim::parse(self.details.annotation.get(claim::ANNOTATION)?)
+    }
+
+    fn lineage(&self) -> Option<Lineage> {
+        Lineage::parse(self.details.annotation.get(lineage::ANNOTATION)?)
     }
 
     fn has_segment_size(&self, bytes: u64) -> bool {
@@ -217,6 +223,11 @@ impl Repository<'_> {
             .into_iter()
             .chain((20..=30).map(|bits| 1 << bits));
         let segment_bytes = sizes.find(|bytes| own.iter().all(|it| it.has_segment_size(*bytes)));
+        let of_system = stanza
+            .backup
+            .iter()
+            .filter(|it| it.database.id == system.id);
+        let lineage = of_system.filter_map(BackupInfo::lineage).max();
         Ok(Some(Catalog {
             system_id: SystemId(system.system_id),
             major_version: system.version.parse().unwrap_or(0),
@@ -225,6 +236,7 @@ impl Repository<'_> {
             earlier_backups: earlier.into_iter().filter_map(BackupInfo::backup).collect(),
             segment_bytes: segment_bytes.unwrap_or(DEFAULT_SEGMENT_BYTES),
             owner: stanza.backup.iter().filter_map(BackupInfo::claim).max(),
+            lineage: lineage.unwrap_or_default(),
         }))
     }
 
@@ -250,11 +262,15 @@ impl Repository<'_> {
         let Some(latest) = catalog.backups.last().or(catalog.earlier_backups.last()) else {
             return Ok(());
         };
+        let claim = Claim::new(cluster, catalog.owner.as_ref());
+        self.annotate(latest, &claim.argument(), "record the owner of the stanza")
+    }
+
+    /// `what` completes "could not …".
+    pub fn annotate(&self, backup: &Backup, argument: &str, what: &str) -> Outcome<()> {
         let mut command = self.command("annotate");
-        command.args(["--repo=1", &format!("--set={}", latest.label)]);
-        command.arg(Claim::new(cluster, catalog.owner.as_ref()).argument());
-        self.run(command, "record the owner of the stanza")
-            .map(drop)
+        command.args(["--repo=1", &format!("--set={}", backup.label), argument]);
+        self.run(command, what).map(drop)
     }
 
     /// The tablespaces in a backup. Fails if the backup no longer exists.

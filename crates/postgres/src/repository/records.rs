@@ -16,10 +16,14 @@ use std::path::{Path, PathBuf};
 /// Microseconds from the Unix epoch to PostgreSQL's.
 const POSTGRES_EPOCH: i64 = 946_684_800_000_000;
 /// Resource managers and record types, which are the same in all supported versions.
+const SHUTDOWN_CHECKPOINT: (u8, u8) = (0, 0x00);
+const END_OF_RECOVERY: (u8, u8) = (0, 0x90);
 const RESTORE_POINT: (u8, u8) = (0, 0x70);
 const COMMIT: (u8, u8) = (1, 0x00);
 const COMMIT_PREPARED: (u8, u8) = (1, 0x30);
 const CREATE_TABLESPACE: (u8, u8) = (5, 0x00);
+/// Where `CheckPoint` has its time, in seconds since the Unix epoch (`pg_control.h`).
+const CHECKPOINT_TIME_OFFSET: usize = 64;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Record {
@@ -32,6 +36,8 @@ pub struct Record {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Kind {
     Commit(i64),
+    /// A promotion had happened by this time. It writes its own record, or a shutdown checkpoint.
+    EndOfRecovery(i64),
     RestorePoint(i64, String),
     CreateTablespace(PathBuf),
     Other,
@@ -91,6 +97,13 @@ fn kind(head: &[u8]) -> Option<Kind> {
         |data: &[u8]| Some(i64::from_ne_bytes(*data.first_chunk()?).saturating_add(POSTGRES_EPOCH));
     Some(match (manager, info & mask) {
         COMMIT | COMMIT_PREPARED => Kind::Commit(time(main_data(head)?)?),
+        END_OF_RECOVERY => Kind::EndOfRecovery(time(main_data(head)?)?),
+        SHUTDOWN_CHECKPOINT => {
+            let bytes = main_data(head)?.get(CHECKPOINT_TIME_OFFSET..)?;
+            let seconds = i64::from_ne_bytes(*bytes.first_chunk()?).checked_add(1)?;
+            let at = seconds.checked_mul(1_000_000);
+            Kind::EndOfRecovery(at.filter(|at| *at > POSTGRES_EPOCH)?)
+        }
         RESTORE_POINT => {
             let data = main_data(head)?;
             let name = data.get(8..)?.split(|byte| *byte == 0).next()?;

@@ -215,9 +215,9 @@ impl<'a> Contents<'a> {
         resolved
     }
 
-    /// The highest timeline may be that of a member which was promoted outside pgherd. The cluster has
-    /// then continued on an earlier one, which has a commit after both the promotion and `kept_at`.
-    /// After a failover or a restore, the abandoned commits precede the new timeline.
+    /// The highest timeline may be a foreign one that is not recorded yet. The cluster has then
+    /// continued on an earlier one, which has a commit after both the promotion and `kept_at`. After
+    /// a failover or a restore, the abandoned commits precede the new timeline.
     fn require_no_rival(
         &self,
         timeline: Timeline,
@@ -232,40 +232,40 @@ impl<'a> Contents<'a> {
         let uploaded_since = WallTime(since.0 - CLOCK_ALLOWANCE_MS);
         for (rival, from) in self.archive.rivals_of(timeline, uploaded_since) {
             let history = self.archive.history(rival);
-            let commit = self.first_commit(&history, from, |at| at / 1000 > since.0)?;
+            let commit = self.first_time(&history, from, |kind| match *kind {
+                Kind::Commit(at) if at / 1000 > since.0 => Some(at),
+                _ => None,
+            })?;
             if let Some(at) = commit.filter(|at| *at <= target) {
                 return Err(refused(err!(
                     "the archive has two branches: timeline {timeline} is the later one, but timeline {rival} continued after it, with a commit at {}",
                     time_text(WallTime(at / 1000)),
-                    hint = "add --timeline {rival} if the cluster continued there, or else --timeline {timeline}; a switchover ends this ambiguity, but only five minutes after timeline {timeline} began"
+                    hint = "add --timeline {rival} if the cluster continued there, or else --timeline {timeline}"
                 )));
             }
         }
         Ok(())
     }
 
-    /// The time of the first commit from this position on whose time is wanted.
-    fn first_commit(
+    /// The first time that `time_of` finds in a record from this position on.
+    fn first_time(
         &self,
         history: &History<'_>,
         from: Lsn,
-        is_wanted: impl Fn(i64) -> bool,
+        time_of: impl Fn(&Kind) -> Option<i64>,
     ) -> Outcome<Option<i64>> {
         let mut found = None;
-        self.scan(history, from, |record| match record.kind {
-            Kind::Commit(at) if is_wanted(at) => {
-                found = Some(at);
-                Break(())
-            }
-            _ => Continue(()),
+        self.scan(history, from, |record| {
+            found = time_of(&record.kind);
+            found.map_or(Continue(()), |_| Break(()))
         })?;
         Ok(found)
     }
 
     /// The timeline that the cluster was writing at this time. A history file may be archived late,
-    /// so a commit is evidence too.
+    /// so the first records of a timeline are evidence too.
     fn timeline_at(&self, time: i64) -> Outcome<Timeline> {
-        let mut timelines = self.archive.timelines.iter().rev().peekable();
+        let mut timelines = self.archive.own_timelines().peekable();
         while let Some((timeline, found)) = timelines.next() {
             let has_existed = found
                 .created_at
@@ -274,8 +274,11 @@ impl<'a> Contents<'a> {
                 return Ok(*timeline);
             }
             let history = self.archive.history(*timeline);
-            let first_commit = self.first_commit(&history, history.tip().from, |_| true)?;
-            if first_commit.is_some_and(|at| at <= time) {
+            let began_by = self.first_time(&history, history.tip().from, |kind| match *kind {
+                Kind::Commit(at) | Kind::EndOfRecovery(at) => Some(at),
+                _ => None,
+            })?;
+            if began_by.is_some_and(|at| at <= time) {
                 return Ok(*timeline);
             }
             let may_have_existed = found
@@ -400,7 +403,7 @@ impl<'a> Contents<'a> {
         let archived_at = history
             .file(last)
             .map_or(backup.finished_at, |(_, it)| it.archived_at);
-        let others = self.archive.timelines.values().flat_map(|it| &it.ancestors);
+        let others = (self.archive.own_timelines()).flat_map(|(_, it)| &it.ancestors);
         let continued_at = others
             .filter(|(timeline, _)| *timeline == tip)
             .map(|(_, lsn)| history.tip().to.min(*lsn))
@@ -431,8 +434,11 @@ impl<'a> Contents<'a> {
 
     fn at_name(&self, name: &str, only: Option<Timeline>) -> Outcome<Resolved> {
         let files = &self.archive.files;
-        let timelines = self.archive.timelines.keys().rev();
-        for timeline in timelines.filter(|it| only.is_none_or(|only| only == **it)) {
+        let is_selected = |it: &&Timeline| match only {
+            Some(only) => only == **it,
+            None => !self.archive.foreign.contains(it),
+        };
+        for timeline in self.archive.timelines.keys().rev().filter(is_selected) {
             let history = self.archive.history(*timeline);
             let Some(oldest) = history.backups(&self.catalog).first().map(|it| it.stop_lsn) else {
                 continue;

@@ -56,6 +56,7 @@ fn the_index_has_the_longer_copy() {
                     earlier_backups: Default::default(),
                     segment_bytes: Default::default(),
                     owner: None,
+                    lineage: Default::default(),
                 },
                 archive: Archive::new(WalFiles {
                     dir,
