@@ -37,8 +37,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, Error, Instant, Member, MemberPoolers, PauseId, PauseReport, PauseRequest,
-    PauseResponse, PoolerOrder, ServerPhase, err, millis,
+    Cluster, Error, Instant, Member, MemberPoolers, OnPauseTimeout, PauseId, PauseReport,
+    PauseRequest, PauseResponse, PoolerOrder, ServerPhase, err, millis,
 };
 
 /// Poolers stay paused for this long after the last heartbeat of the requesting leader.
@@ -264,8 +264,15 @@ pub fn progress(view: &View, change: &Change, now: Instant) -> Progress {
         }
     }
     let busy = with_members(busy);
-    let report_deadline = change.since + POOLER_REPORT_TIMEOUT;
-    let pause_deadline = change.since + view.poolers.settings.pause_timeout;
+    let settings = &view.poolers.settings;
+    let pause_deadline = change.since + settings.pause_timeout;
+    // This node's own report is only late, and may show a transaction that must not be terminated.
+    let awaits_own = settings.on_pause_timeout == OnPauseTimeout::Cancel
+        && unreported.contains(&view.me.name.as_str());
+    let report_deadline = match awaits_own {
+        true => pause_deadline + POOLER_REPORT_TIMEOUT,
+        false => change.since + POOLER_REPORT_TIMEOUT,
+    };
     let transactions = || format!("running transactions at {}", busy.join(", "));
     match (
         busy.is_empty(),

@@ -182,6 +182,23 @@ fn long_transactions_are_terminated_or_cancel_the_switchover() {
 }
 
 #[test]
+fn a_late_report_of_the_leader_still_cancels_the_switchover() {
+    let (mut view, now) = switchover_requested(PoolerSettings {
+        on_pause_timeout: OnPauseTimeout::Cancel,
+        pause_timeout: Duration::from_secs(1),
+        ..one_pooler()
+    });
+    turn(&mut view, now);
+    let theirs = response(&view, &[], &[]);
+    c_responds(&mut view, now, theirs);
+    assert_decision(&turn(&mut view, after(now, 1600)), "Hold", "PausingPoolers");
+    let own = response(&view, &["10.0.0.7:6432"], &[]);
+    view.apply(Observation::PoolersPaused(own), after(now, 1700));
+    let last = turn(&mut view, after(now, 1700));
+    assert_decision(&last, "Write ClearFailover", "ManualRequestCleared");
+}
+
+#[test]
 fn without_poolers_nothing_is_waited_for() {
     let (mut view, now) = switchover_requested(PoolerSettings::default());
     change_cluster(&mut view, now, |cluster| {
