@@ -4,6 +4,9 @@ use pgherd_kernel::Reason;
 use pgherd_types::{Error, HandoverKind, Instant, LeaderLoss, NodeStatus, err};
 use std::time::Duration;
 
+/// One slow request on a busy host makes the DCS inaccessible for less than this.
+const BRIEF_OUTAGE: Duration = Duration::from_secs(2);
+
 #[derive(Default)]
 pub(super) struct ReasonLog(Option<Logged>);
 
@@ -23,11 +26,16 @@ impl ReasonLog {
             _ => reason.id(),
         };
         let same = self.0.as_ref().filter(|it| it.subject == subject);
-        if same.is_some_and(|it| now.since(it.last_at) < loop_wait) {
+        let first_at = same.map_or(now, |it| it.first_at);
+        let is_brief_at = |at: Instant| is_brief_outage(reason, at.since(first_at));
+        let is_repeated = |it: &Logged| {
+            now.since(it.last_at) < loop_wait && is_brief_at(it.last_at) == is_brief_at(now)
+        };
+        if same.is_some_and(is_repeated) {
             return;
         }
-        let first_at = same.map_or(now, |it| it.first_at);
         let level = match reason {
+            _ if is_brief_at(now) => log::Level::Info,
             // Members that are not the candidate lose a planned election for these reasons.
             Reason::QuorumNotReached { .. } | Reason::LagTooLarge { .. }
                 if is_planned_election(status) =>
@@ -52,6 +60,14 @@ impl ReasonLog {
             last_at: now,
         });
     }
+}
+
+/// An outage of the DCS is logged at once, and again as a warning if it lasts.
+fn is_brief_outage(reason: &Reason, lasted: Duration) -> bool {
+    matches!(
+        reason,
+        Reason::DcsNotAccessible | Reason::LeaderHoldsWithoutDcs { .. }
+    ) && lasted < BRIEF_OUTAGE
 }
 
 /// The warning for a reason that is routine unless it lasts. An election in the DCS can renew every
