@@ -20,6 +20,9 @@ pub struct ReleaseArguments {
     /// Name of the cluster [default: the cluster of the configuration file].
     #[arg(value_name = "CLUSTER")]
     cluster: Option<String>,
+    /// Enable the subscriptions although their tables lack the changes after the recovery target.
+    #[arg(long)]
+    accept_missing_rows: bool,
     /// Do not prompt for confirmation.
     #[arg(long)]
     force: bool,
@@ -97,11 +100,11 @@ pub async fn run(session: &Session<'_>, arguments: &ReleaseArguments) -> Outcome
     for step in &steps {
         session.console.print(printable(step))?;
     }
-    if steps.len() > library_steps {
-        session.console.warn(err!(
-            "a publisher does not send the changes again that the source had confirmed, so the subscribed tables lack those after the recovery target",
-            hint = "compare them with the publisher, or create the subscriptions again"
-        ));
+    if steps.len() > library_steps && !arguments.accept_missing_rows {
+        bail!(
+            "the subscribed tables lack the changes after the recovery target, because a publisher does not send confirmed changes again",
+            hint = "drop the subscriptions and create them again, or add --accept-missing-rows and compare the tables with the publisher"
+        );
     }
     let question = "This cluster will act in place of its source. Is the source gone for good?";
     if !arguments.force && !session.console.confirm(question).await? {

@@ -152,6 +152,8 @@ def test_a_subscriber_that_was_ahead_is_stopped_and_resumes_without_a_gap(cluste
     subscriber.follow(primary)
     wait_until("the subscriber is stopped", lambda: slots(primary) == {"feed": "physical", "pgherd_kept_feed": "logical"})
 
+    # The setting applies to later failovers. Without it, a permanent slot must not be created again.
+    cluster.run("edit-config", "-s", "manage_synchronized_standby_slots=false", "--force", node=primary)
     before = subscriber.query(ORDERS)
     for statement in (BULK_LOAD, BULK_LOAD, INSERT):
         primary.query(statement)
@@ -159,6 +161,7 @@ def test_a_subscriber_that_was_ahead_is_stopped_and_resumes_without_a_gap(cluste
     primary.start()
     assert cluster.assert_recovers() is primary
     (text,) = cluster.wait_for_problem(primary, "consumer_ahead", primary)
+    assert slots(primary)["feed"] == "physical"
     assert subscriber.query(ORDERS) == before
 
     subscriber.disable()
@@ -242,9 +245,9 @@ def test_a_subscriber_that_returns_late_is_reported_beyond_the_next_leader_chang
     wait_for_copies(cluster, primary)
     cluster.run("switchover", "--force")
     successor = cluster.assert_recovers()
+    assert not is_unchecked(successor)
+    assert slots(successor) == {"feed": "logical"}
     subscriber.follow(successor)
-    wait_until("the successor has checked the subscriber", lambda: not is_unchecked(successor))
-    assert not is_recorded(successor)
     (text,) = cluster.wait_for_problem(successor, "consumer_ahead", primary)
     Path(re.findall(r"delete (\S+)", text)[0]).unlink()
     cluster.wait_status_ok(successor)

@@ -336,5 +336,6 @@ def test_a_copy_has_the_parameters_of_its_source_but_not_its_subscriptions(scrat
         assert "pgherd release-copy" in node.log() and "written at" in node.log()
         node.query("COMMIT PREPARED 'a'")
         copy.assert_tables("a")
-        assert "subscribed tables lack" in copy.run("release-copy", "--force")
+        assert "subscribed tables lack" in copy.run("release-copy", "--force", exit_code=1)
+        copy.run("release-copy", "--force", "--accept-missing-rows")
         assert node.query("SELECT subenabled, subslotname FROM pg_subscription") == [(True, "feed")]

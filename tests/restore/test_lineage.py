@@ -65,7 +65,8 @@ def test_a_restore_does_not_follow_a_standby_that_was_promoted_outside_pgherd(pa
     primary.binaries.release("annotate")
     wait_until("the lineage is recorded", lambda: "timeline 2 is not this cluster's" in primary.log(), 90)
     assert "on timeline 1" in pair.run("backup", "verify")
-    assert "on timeline 2" in pair.run(*LATEST, "--check", "--keep", "none", "--timeline", "2")
+    for timeline in ("1", "2"):
+        assert f"on timeline {timeline}" in pair.run(*LATEST, "--check", "--keep", "none", "--timeline", timeline)
 
     # The record outlasts the backups that had it.
     (first,) = primary.full_backups()

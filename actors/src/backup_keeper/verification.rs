@@ -29,6 +29,8 @@ pub(super) struct Verifier {
     ended_at: Option<WallTime>,
     /// Since when this agent has seen that a test is due on any member.
     due_since: Option<WallTime>,
+    /// Since when this agent has seen that a test is running on any member.
+    running_since: Option<WallTime>,
     /// When and why this member's last scheduled run was skipped.
     skipped: Option<(WallTime, Error)>,
     pub passed: Option<PassedVerification>,
@@ -52,10 +54,13 @@ impl Verifier {
     }
 
     fn learn(&mut self, cluster: &Cluster) {
+        let mut is_running = false;
         for other in cluster.members.values().filter_map(Member::verification) {
+            is_running |= other.is_running;
             self.ended_at = self.ended_at.max(other.ended_at);
             self.passed = self.passed.max(other.passed);
         }
+        self.running_since = self.running_since.or(Some(wall())).filter(|_| is_running);
     }
 
     fn end(&mut self, verified: Verified) {
@@ -144,7 +149,9 @@ impl BackupKeeper {
             ));
         }
         let since = self.verifier.due_since?;
-        let is_overdue = (self.server.dynamic().backup).is_verification_overdue(since, wall());
+        // A test that has begun in time may take as long as the database needs.
+        let began_at = self.verifier.running_since.unwrap_or_else(wall);
+        let is_overdue = (self.server.dynamic().backup).is_verification_overdue(since, began_at);
         (is_overdue && matches!(self.duty, Duty::Primary(..))).then(|| {
             err!(
                 "the restore test that has been due since {} has not finished",

@@ -209,6 +209,14 @@ mod tests {
     }
 
     #[test]
+    fn only_an_outage_of_the_dcs_is_informational_at_first() {
+        let (moment, lasting) = (Duration::from_millis(900), Duration::from_secs(5));
+        assert!(is_brief_outage(&Reason::DcsNotAccessible, moment));
+        assert!(!is_brief_outage(&Reason::DcsNotAccessible, lasting));
+        assert!(!is_brief_outage(&Reason::FencedLeaseRanOut, moment));
+    }
+
+    #[test]
     fn a_failure_is_never_informational_and_a_planned_change_always_is() {
         let (end, flushed) = (Lsn(1), Lsn(2));
         let handover = |kind| Reason::HandingOver { kind };

@@ -4,10 +4,10 @@ use crate::backup_keeper::on_thread;
 use pgherd_backup::{check_restore, run_restore_step, switch_wal};
 use pgherd_postgres::operations::unarchived_wal::{leave_copied_to_source, return_waiting};
 use pgherd_postgres::{
-    OperationControl, Outcome, Postgres, bootstrap, check_slot_copy, clone_by_basebackup,
-    clone_from, clone_preferring_backup, compare_wal, copy_slots, follow, free_full_volume,
-    pre_promote, promote, restore, rewind, start_primary, start_replica, stop_fast,
-    stop_immediately,
+    OperationControl, Outcome, Postgres, await_consumers, bootstrap, check_slot_copy,
+    clone_by_basebackup, clone_from, clone_preferring_backup, compare_wal, copy_slots, follow,
+    free_full_volume, pre_promote, promote, restore, rewind, start_primary, start_replica,
+    stop_fast, stop_immediately,
 };
 use pgherd_types::{CloneMethods, Operation, OperationEnd, RestoreQuery, StopMode, TaskEnd};
 use pgherd_upgrade::{discard_staged_upgrade, run_upgrade_step, suspend_unprepared_archive};
@@ -114,7 +114,11 @@ async fn run(
             timeline,
             min_lsn,
             switches_wal,
-        } => promote(server, *timeline, *min_lsn, *switches_wal, control).await,
+            has_all_wal,
+        } => {
+            await_consumers(server, *has_all_wal);
+            promote(server, *timeline, *min_lsn, *switches_wal, control).await
+        }
         Operation::Stop {
             mode: StopMode::Fast,
         } => stop_fast(server, control).await,

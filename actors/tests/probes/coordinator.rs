@@ -303,6 +303,7 @@ async fn the_configuration_is_checked_before_a_restart_right_after_a_promotion()
             timeline: Timeline(2),
             min_lsn: pgherd_types::Lsn(0),
             switches_wal: false,
+            has_all_wal: false,
         },
         since: now,
         cancelled: false,

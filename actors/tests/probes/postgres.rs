@@ -217,6 +217,7 @@ async fn the_operator_runs_one_operation_at_a_time_and_observes_before_each_resu
                 timeline: Timeline(9),
                 min_lsn: pgherd_types::Lsn(0),
                 switches_wal: false,
+                has_all_wal: false,
             },
         ),
     )
@@ -629,6 +630,7 @@ async fn a_promotion_is_reported_once_writable_and_before_any_observation() {
             timeline,
             min_lsn: pgherd_types::Lsn(0),
             switches_wal: false,
+            has_all_wal: false,
         },
     );
     submit(&operator, promote).await.unwrap().unwrap();

@@ -105,5 +105,6 @@ pub use settings::paths::{staging_dir, state_dir, uncreatable_reason};
 pub use settings::server_config::ServerConfig;
 pub use slots::align::align as align_slots;
 pub use slots::consumer_check::ConsumerCheck;
+pub use slots::marks::await_consumers;
 pub use sql::replication::wal_of;
 pub use sql::server_facts::ARCHIVE_BACKLOG;

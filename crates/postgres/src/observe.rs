@@ -75,6 +75,7 @@ use crate::server::known_wal_end::WalEnd;
 use crate::server::session::Session;
 use crate::server::standby_names::Moment;
 use crate::server::{Postgres, accept};
+use crate::slots::consumer_reports;
 use crate::sql::replication::{self, Replication};
 use crate::sql::{pending_restart, queries, refusal};
 use parking_lot::Mutex;
@@ -378,6 +379,7 @@ impl Observer {
         running.stuck_write = self.stuck_writes.observe(writes(&row), boottime());
         for slot in &mut running.slots {
             slot.managed = server.managed_slots.has(&slot.name);
+            slot.stops_consumer = consumer_reports::stops_consumer(server, slot);
         }
         if server.directives.slot_limit.lock().is_some() {
             running.retention.user_limit = None;

@@ -100,6 +100,9 @@ pub enum Operation {
         min_lsn: Lsn,
         /// Continue in a new WAL segment, because a standby may be ahead in the current one.
         switches_wal: bool,
+        /// The former primary has shut down, and this server has all its WAL. No logical consumer
+        /// can then be ahead.
+        has_all_wal: bool,
     },
     Stop {
         mode: StopMode,

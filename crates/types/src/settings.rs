@@ -72,7 +72,7 @@ pub struct Settings {
 impl Settings {
     /// Whether `failover_consumer_slots` is on, and applies.
     pub fn adopts_slots(&self) -> bool {
-        self.slots.adopts && self.use_slots && self.standby_cluster.is_none()
+        self.adopts_slot(false)
     }
 
     /// Whether a slot of a consumer fails over. `is_native` if PostgreSQL can synchronize it.

@@ -161,17 +161,15 @@ pub struct SeenSlot {
     pub held_bytes: Option<u64>,
     /// The agent created the slot, or adopted an existing one that it needed.
     pub managed: bool,
+    /// The agent has put this physical slot in place of a logical one whose consumer was ahead of the
+    /// new primary. Another logical slot would let that consumer continue with a gap.
+    pub stops_consumer: bool,
 }
 
 impl SeenSlot {
     /// A subscription creates such a slot while it copies a table, and drops it afterwards.
     pub fn synchronizes_table(&self) -> bool {
         self.name.starts_with("pg_") && self.name.contains("_sync_")
-    }
-
-    /// A physical slot that reserves no WAL can take the name of a logical one, to stop its consumer.
-    pub fn is_placeholder(&self) -> bool {
-        self.physical && self.restart_lsn.is_none() && !self.lost
     }
 
     /// The position that the consumer has reached.

@@ -109,6 +109,7 @@ mod tests {
             timeline: Timeline(2),
             min_lsn: pgherd_types::Lsn(0),
             switches_wal: false,
+            has_all_wal: false,
         };
         let running = RunningOperation {
             id: OperationId(4),

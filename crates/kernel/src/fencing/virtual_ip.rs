@@ -107,6 +107,7 @@ mod tests {
                     timeline: Timeline(2),
                     min_lsn: pgherd_types::Lsn(0),
                     switches_wal: false,
+                    has_all_wal: false,
                 },
                 since: Instant::default(),
                 cancelled: false,

@@ -158,6 +158,7 @@ pub fn elected(view: &View, cluster: &Cluster, running: &RunningServer, now: Ins
         timeline,
         min_lsn: view.promotion.elected_at_lsn,
         switches_wal: admission::must_switch_wal(view, running),
+        has_all_wal: admission::received_handover(view, running).is_some(),
     };
     Verdict::start(view, now, promote, Reason::PromotedByLock { timeline })
 }
@@ -314,6 +315,7 @@ mod tests {
                     timeline: Timeline(2),
                     min_lsn: Lsn(0),
                     switches_wal: false,
+                    has_all_wal: false,
                 },
                 failed,
             )
@@ -352,6 +354,7 @@ mod tests {
             timeline: Timeline(2),
             min_lsn: Lsn(1000),
             switches_wal: false,
+            has_all_wal: false,
         };
         assert_eq!(operation, expected);
     }

@@ -41,7 +41,7 @@ pub(super) fn changes(
     for slot in &running.slots {
         let of_consumer = wants.of_consumers.get(&slot.name);
         match wants.slots.get(&slot.name) {
-            wanted if stops_consumer(view, slot, wanted) => {}
+            _ if slot.stops_consumer => {}
             Some(_) if of_consumer.is_some() && !running.in_recovery => {
                 target
                     .release
@@ -78,14 +78,6 @@ pub(super) fn changes(
         .changes
         .retain(|change| !view.slots.is_backing_off(change.slot(), now));
     target
-}
-
-/// The agent has replaced the slot of a consumer that was ahead of this primary. A new logical slot
-/// would let it continue with a gap.
-pub(super) fn stops_consumer(view: &View, slot: &SeenSlot, wanted: Option<&WantedSlot>) -> bool {
-    view.settings.slots.consumers_wait
-        && slot.is_placeholder()
-        && wanted.map_or(!slot.managed, |it| it.kind != SlotKind::Physical)
 }
 
 struct Planner<'v> {

@@ -1,7 +1,6 @@
 //! Slot warnings for the operator. They are shown by the REST API and logged when they first
 //! appear.
 
-use super::changes::stops_consumer;
 use super::retention::retaining;
 use super::versions::major_version;
 use super::wanted::WantedSlots;
@@ -127,7 +126,7 @@ fn of_slot(
     }
     let ignored = settings.ignore.iter().any(|matcher| matcher.matches(slot));
     match wants.slots.get(&slot.name) {
-        wanted if stops_consumer(view, slot, wanted) => {}
+        _ if slot.stops_consumer => {}
         None if slot.managed
             || ignored
             || (slot.failover && !settings.adopts && !settings.adopts_natively)

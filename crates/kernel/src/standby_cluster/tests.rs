@@ -190,6 +190,7 @@ fn a_promotion_violates_an_invariant() {
             timeline: Timeline(2),
             min_lsn: pgherd_types::Lsn(0),
             switches_wal: false,
+            has_all_wal: false,
         },
         crate::Reason::PromotedByLock {
             timeline: Timeline(2),

@@ -43,7 +43,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 const POLL_PERIOD: Duration = Duration::from_secs(5);
 
 /// The handover whose shutdown checkpoint this standby has, so that no member of its timeline is ahead.
-fn received_handover<'v>(view: &'v View, standby: &RunningServer) -> Option<&'v Outage> {
+pub(crate) fn received_handover<'v>(view: &'v View, standby: &RunningServer) -> Option<&'v Outage> {
     let outage = view.leader_change.outage.as_ref()?;
     let (timeline, checkpoint) = outage.wal_end?;
     (standby.timeline == Some(timeline) && standby.position() > Some(checkpoint)).then_some(outage)

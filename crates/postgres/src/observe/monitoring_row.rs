@@ -123,6 +123,7 @@ fn slot(value: &Value) -> SeenSlot {
         synced: value["synced"].as_bool().unwrap_or(false),
         held_bytes: value["held"].as_u64(),
         managed: false,
+        stops_consumer: false,
     }
 }
 

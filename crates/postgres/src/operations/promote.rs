@@ -17,7 +17,6 @@ use crate::server::file_modes::file_mode;
 use crate::server::state_dir::set_owner;
 use crate::server::{Postgres, files, scripts};
 use crate::settings::server_config::ServerConfig;
-use crate::slots::marks;
 use crate::sql::queries;
 use pgherd_postmaster::{PidFileStatus, find_postmaster, startup_process};
 use pgherd_process::PidFd;
@@ -75,7 +74,6 @@ pub async fn promote(
     };
     let floor = promotion_floor::find(server, postmaster, min_lsn, control)?;
     timeline_files::reserve(server, timeline)?;
-    marks::mark_unchecked(server);
     resume_replay_if_needed(server).await;
     if let Err(refused) = control.may_become_writable() {
         timeline_files::forget_unused(&options.data_dir)?;

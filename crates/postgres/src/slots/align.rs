@@ -3,6 +3,7 @@
 
 use super::decoding_start::is_in_time;
 use super::logical_advance::{Advance, advance_logical};
+use super::sessions::Sessions;
 use super::{leader, snapshots};
 use crate::process::error::Outcome;
 use crate::server::Postgres;
@@ -14,7 +15,7 @@ use pgherd_sql_client::error::SqlError;
 use pgherd_types::{
     Error, Result, SlotChange, SlotFault, SlotReport, SlotTarget, Upstream, bail, err,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio_postgres::error::SqlState;
 
@@ -40,10 +41,7 @@ pub async fn align(
         })
         .await?;
     }
-    let mut sessions = Sessions {
-        server,
-        open: BTreeMap::new(),
-    };
+    let mut sessions = Sessions::new(server);
     forget(server, &mut sessions, &target.forget).await?;
     if let Some(comparison) = &target.compare {
         // This comes before the slots are advanced: without its snapshot logical decoding would
@@ -135,44 +133,6 @@ impl From<SqlError> for ChangeError {
     }
 }
 
-/// The open sessions by database. A session is opened when it is first needed.
-struct Sessions<'a> {
-    server: &'a Postgres,
-    open: BTreeMap<String, Session>,
-}
-
-impl Sessions<'_> {
-    /// A standby advances its physical slots every `loop_wait`. That takes far less time than
-    /// connecting, so it shares the monitoring connection.
-    async fn for_physical_advance(&mut self) -> Result<Session, SqlError> {
-        match self.server.monitoring.session() {
-            Some(monitoring) => Ok(monitoring),
-            None => self.of(None).await.cloned(),
-        }
-    }
-
-    async fn of(&mut self, database: Option<&str>) -> Result<&Session, SqlError> {
-        let current = self.server.current();
-        let name = database.unwrap_or(&current.database);
-        if !self.open.contains_key(name) {
-            let options = crate::settings::options::PostgresOptions {
-                database: name.to_owned(),
-                ..(*current).clone()
-            };
-            let session = Session::open(
-                &options,
-                &own_address(self.server),
-                slot_queries::ADVANCE_TIMEOUT,
-            )
-            .await?;
-            self.open.insert(name.to_owned(), session);
-        }
-        self.open
-            .get(name)
-            .ok_or_else(|| SqlError::Unreachable(err!("the session is closed")))
-    }
-}
-
 async fn apply_change(
     server: &Arc<Postgres>,
     sessions: &mut Sessions<'_>,
@@ -246,7 +206,7 @@ async fn apply_change(
         } => {
             let session = sessions.of(Some(database)).await?.clone();
             if advance_logical(server, session, name, *to).await? == Advance::Continues {
-                sessions.open.remove(database);
+                sessions.close(database);
             }
             Ok(())
         }

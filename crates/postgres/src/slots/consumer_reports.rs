@@ -11,7 +11,7 @@ use crate::slots::marks::{self, Mark};
 use crate::sql::kept_changes::{copy_of, is_kept_copy, resume_statement};
 use pgherd_conditions::Finding;
 use pgherd_state_file::names;
-use pgherd_types::err;
+use pgherd_types::{SeenSlot, err};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
@@ -68,6 +68,16 @@ impl Stored {
 
 fn report_dir(server: &Postgres) -> PathBuf {
     server.state.path().join(names::CONSUMERS_AHEAD_DIR)
+}
+
+/// True after an I/O error, so that a stopped consumer stays stopped.
+pub(super) fn is_reported(server: &Postgres, slot: &str) -> bool {
+    report_dir(server).join(slot).try_exists().unwrap_or(true)
+}
+
+/// The report is saved before the slot is replaced, so no observation takes it for a user's slot.
+pub(crate) fn stops_consumer(server: &Postgres, slot: &SeenSlot) -> bool {
+    slot.physical && slot.restart_lsn.is_none() && is_reported(server, &slot.name)
 }
 
 pub(super) fn save(

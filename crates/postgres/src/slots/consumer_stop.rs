@@ -5,13 +5,12 @@
 //! consumer resumes in time.
 
 use crate::server::Postgres;
-use crate::server::session::{STATEMENT_TIMEOUT, Session, own_address};
+use crate::slots::sessions::Sessions;
 use crate::sql::kept_changes::{self, copy_of};
 use crate::sql::{queries, slot_queries};
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{err, log_warning};
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 /// A terminated walsender releases its slot within milliseconds.
@@ -21,22 +20,15 @@ const RELEASE_ATTEMPTS: u32 = 100;
 /// A consumer may reconnect at any moment, so the slots of a database share one connection. A failure
 /// only limits the remedies for a consumer that turns out to be ahead.
 pub(super) async fn keep_changes(server: &Postgres, slots: &[&String]) {
-    let (options, address) = (server.current(), own_address(server));
-    let (mut databases, mut sessions) = (BTreeMap::new(), BTreeMap::new());
+    let (mut databases, mut sessions) = (BTreeMap::new(), Sessions::new(server));
     for slot in slots {
         let copied = async {
             if databases.is_empty() {
                 databases = kept_changes::databases(&queries::reuse_or_open(server).await?).await?;
             }
-            let database = databases.get(*slot).cloned().unwrap_or_default();
-            let session = match sessions.entry(database) {
-                Entry::Occupied(open) => open.into_mut(),
-                Entry::Vacant(new) => {
-                    let opened = Session::open_in(new.key(), &options, &address, STATEMENT_TIMEOUT);
-                    let session = opened.await?;
-                    new.insert(session)
-                }
-            };
+            let session = sessions
+                .of(databases.get(*slot).map(String::as_str))
+                .await?;
             kept_changes::keep(session, slot).await
         };
         match copied.await {

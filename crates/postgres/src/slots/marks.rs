@@ -6,6 +6,7 @@ use crate::server::entries::{AHEAD_MARK, UNCHECKED_MARK};
 use crate::server::file_modes::file_mode;
 use crate::server::state_dir::set_owner;
 use crate::server::{Postgres, files};
+use crate::slots::consumer_reports::is_reported;
 use crate::slots::state_file;
 use crate::sql::kept_changes::is_kept_copy;
 use std::fs::{self, File};
@@ -74,9 +75,14 @@ pub(super) fn is_logical(server: &Postgres, slot: &str) -> Option<bool> {
     Some(state_file::is_logical(&state))
 }
 
-/// Called before a promotion, which must neither wait for a flush nor fail because of a mark.
-pub(crate) fn mark_unchecked(server: &Postgres) {
-    for slot in logical_slots(server).iter().filter(|it| !is_kept_copy(it)) {
+/// Marks the slots whose consumers must be checked. Call this before a promotion, which must neither
+/// wait for a flush nor fail because of a mark.
+///
+/// With all WAL of the former primary, only a report from an earlier term can concern a consumer.
+pub fn await_consumers(server: &Postgres, has_all_wal: bool) {
+    let may_be_ahead =
+        |slot: &&String| !is_kept_copy(slot) && (!has_all_wal || is_reported(server, slot));
+    for slot in logical_slots(server).iter().filter(may_be_ahead) {
         if let Err(cause) = Mark::Unchecked.set(server, slot) {
             log::warn!(
                 "{cause}; pgherd may not detect whether the consumer of the slot {slot} is ahead of \

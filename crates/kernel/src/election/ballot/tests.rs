@@ -287,6 +287,7 @@ fn a_promotion_waits_for_the_sync_state_and_a_changed_key_restarts_the_election(
             timeline: Timeline(2),
             min_lsn: pgherd_types::Lsn(0),
             switches_wal: false,
+            has_all_wal: false,
         },
         fence: Some(Instant::from_millis(85_000)),
     };

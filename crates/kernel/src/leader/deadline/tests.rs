@@ -85,6 +85,7 @@ fn a_promotion_continues_while_it_makes_progress() {
                 timeline: Timeline(2),
                 min_lsn: Lsn(1000),
                 switches_wal: false,
+                has_all_wal: false,
             },
             since: Instant::from_millis(30_000),
             cancelled: false,

@@ -183,6 +183,7 @@ fn a_promotion_that_ended_below_the_elected_position_is_not_repeated() {
             timeline: Timeline(2),
             min_lsn: Lsn(5000),
             switches_wal: false,
+            has_all_wal: false,
         };
         let failed = synchronous(primary().stopped())
             .with_control(|control| control.min_recovery_timeline = Timeline(2))

@@ -514,3 +514,26 @@ fn a_synchronous_primary_enables_failover_for_the_slots_of_consumers() {
         assert_eq!(steps(exempt, slot(true, false)), NOTHING);
     }
 }
+
+#[test]
+fn only_the_slot_that_stops_a_consumer_is_exempt_from_drop_unknown_slots() {
+    let case = || {
+        primary().with_view(|v| {
+            (
+                v.settings.slots.drop_unknown,
+                v.settings.slots.consumers_wait,
+            ) = (true, true);
+        })
+    };
+    let unreserved = |stops_consumer| {
+        vec![SeenSlot {
+            name: "feed".into(),
+            physical: true,
+            stops_consumer,
+            ..SeenSlot::default()
+        }]
+    };
+    let is_dropped = |slots| steps(case(), slots).iter().any(|it| it.contains("feed"));
+    assert!(is_dropped(unreserved(false)));
+    assert!(!is_dropped(unreserved(true)));
+}

@@ -320,6 +320,7 @@ fn unsafe_slots_are_reported_before_and_after_a_promotion() {
         timeline: pgherd_types::Timeline(2),
         min_lsn: pgherd_types::Lsn(0),
         switches_wal: false,
+        has_all_wal: false,
     };
     let id = pgherd_types::OperationId(1);
     view.note_unsafe_slots(now.mono);
