@@ -20,7 +20,7 @@ name: pg1                        # (1) member name, unique per node; do not chan
 restapi:
   listen: "*:8008"               # host:port; * listens on all addresses
   connect_address: pg1:8008      # (2) REST API address advertised to the other nodes
-  authentication:                # without it, anyone who reaches the port can run commands here
+  authentication:                # without it, only this host and the members can send changes
     username: admin
     password: change-me-3
   # allowlist:                   # accept unsafe requests only from these networks and hosts

@@ -208,6 +208,9 @@ pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report)
             .iter()
             .map(|text| Diagnosis::from_hinted(text, "")),
     );
+    for text in pgherd_node_config::exposure::restrictions(settings) {
+        report.note("security", text.to_owned());
+    }
     report.add("virtual_ip", virtual_ip::check(&node));
     report.add("certificates", certificates::check(settings));
     let mut obstacle = None;

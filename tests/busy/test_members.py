@@ -105,7 +105,7 @@ def test_configuration_changes_take_effect_or_are_reported(cluster: BusyCluster)
     cluster.run("edit-config", "--force", "--deny", client)
     wait_until("the client is locked out", lambda: all(map(is_rejected, cluster.nodes)))
     assert f"+ postgresql.denied_networks: [{client}/32]" in cluster.run("config-history")
-    assert primary.rest.get("/config-history").status == 401
+    assert primary.rest.get("/config-history").status == 403
     cluster.run("edit-config", "--force", "--revert", "1")
     wait_until("the client is admitted", lambda: all(node.scalar("SELECT true") for node in cluster.nodes))
 

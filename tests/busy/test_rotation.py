@@ -20,6 +20,7 @@ from harness.network import Network
 from harness.node import Node
 from harness.processes import unprivileged
 from harness.products import Product
+from harness.rest import unverified_tls
 from harness.wait import wait_until
 
 PHASES = {"begin": ["distributing", "switching", "changing_passwords", "retiring"], "confirm": ["confirming", "retiring_ca"]}
@@ -104,7 +105,7 @@ def test_no_write_fails_and_no_old_secret_works(cluster: RotatingCluster, pgherd
     with pytest.raises(psycopg.OperationalError, match="certificate verify failed"):
         psycopg.connect(prepared, sslrootcert=str(old_ca))
     for node in cluster.nodes:
-        replace(node.rest, credentials=("admin", old["restapi"])).post("/reload", None).expect(401)
+        replace(node.rest, credentials=("admin", old["restapi"]), tls=unverified_tls()).post("/reload", None).expect(401)
     for node in cluster.machines:
         with pytest.raises(OSError, match="(?i)alert|reset|EOF|pipe"):
             replace(cluster.etcd_of(node).rest, tls=tls_context(node.store_dir / "ca.crt", old_identity)).get("/version")
@@ -131,7 +132,7 @@ def test_a_rotation_survives_the_loss_of_the_leader_in_each_phase(cluster: Rotat
         leader = cluster.wait_ok()
         observer = cluster.others(leader)[0]
         with Writer(Target("application", dsn), pacing=Pacing(after_success=0.02, after_failure=0.2)) as writer:
-            replace(leader.rest, credentials=("admin", secrets_of(leader)["restapi"])).post("/rotation", {"action": action}).expect(202)
+            replace(leader.rest, credentials=("admin", secrets_of(leader)["restapi"]), tls=unverified_tls()).post("/rotation", {"action": action}).expect(202)
             # The leader applies a phase first, so the members are then in different phases.
             for reached in PHASES[action][: PHASES[action].index(phase) + 1]:
                 wait_until(f"the leader applies {reached}", lambda: f"phase: {reached}\n" in leader.config_file.read_text(), interval=0.005)

@@ -14,7 +14,7 @@ from harness.host import LOOPBACK, Host
 from harness.node import Node
 from harness.processes import Argument, unprivileged
 from harness.products import Product
-from harness.rest import RestClient
+from harness.rest import RestClient, unverified_tls
 from harness.wait import wait_until
 
 
@@ -114,8 +114,10 @@ class Cluster:
         return [node for node in self.nodes if node not in nodes]
 
     def rest_with_credentials(self, node: Node) -> RestClient:
-        authentication = self.node_config(node)["restapi"].get("authentication")
-        return replace(node.rest, credentials=authentication and (authentication["username"], authentication["password"]))
+        section = self.node_config(node)["restapi"]
+        authentication = section.get("authentication")
+        tls = unverified_tls() if section.get("managed_tls") else node.rest.tls
+        return replace(node.rest, credentials=authentication and (authentication["username"], authentication["password"]), tls=tls)
 
     def synchronous_standbys(self) -> list[Node]:
         """The standbys that the `sync` key names for the current leader."""

@@ -44,6 +44,9 @@ def base_config(node: "Node", scope: str, dcs: Config, dynamic: Config) -> Confi
     }
     if node.rest.credentials:
         config["restapi"]["authentication"] = dict(zip(("username", "password"), node.rest.credentials, strict=True))
+    elif node.host.prefix:
+        # The tests send changes from outside the members' network namespaces.
+        config["restapi"]["allowlist"] = networks
     if node.tags:
         config["tags"] = node.tags
     return config

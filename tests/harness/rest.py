@@ -34,6 +34,12 @@ class Response:
         return self
 
 
+def unverified_tls() -> ssl.SSLContext:
+    context = ssl.create_default_context()
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
+
+
 @dataclass
 class RestClient:
     address: str

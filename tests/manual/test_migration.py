@@ -77,7 +77,7 @@ def wait_for_replicas(server: Server, replicas: int) -> None:
 
 
 def sample_config(server: Server) -> str:
-    sample = (REPOSITORY / "config/pgherd.yml").read_text()
+    sample = (REPOSITORY / "config/pgherd.yml").read_text().replace("change-me", "wax-seal")
     return sample.replace("name: pg1 ", f"name: {server.name} ").replace("connect_address: pg1", f"connect_address: {server.name}")
 
 
@@ -101,7 +101,7 @@ def create_debian_cluster(server: Server) -> str:
     server.path(CALLBACK).chmod(0o755)
     if server.name == "pg1":
         server.check(f"pg_ctlcluster {VERSION} main start")
-        server.sql("ALTER ROLE postgres PASSWORD 'change-me-1'; CREATE ROLE replicator LOGIN REPLICATION PASSWORD 'change-me-2'")
+        server.sql("ALTER ROLE postgres PASSWORD 'wax-seal-1'; CREATE ROLE replicator LOGIN REPLICATION PASSWORD 'wax-seal-2'")
         server.sql("CREATE TABLE steps (name text)")
         pgbackrest(server, "stanza-create")
         server.check(f"pg_ctlcluster {VERSION} main stop")

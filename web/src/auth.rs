@@ -1,9 +1,10 @@
 //! Access control for requests that change state: an address allowlist, client certificates and
-//! basic authentication. Reading the configuration can require the password, too. All checks run
-//! before the request body is read.
+//! basic authentication. Without any of these, only this host and the members are accepted. The
+//! secrets in the configuration are protected, too. All checks run before the request body is read.
 
 pub mod conditions;
 
+use crate::connection::Client;
 use crate::response::Response;
 use actix_web::http::{StatusCode, Uri};
 use arc_swap::ArcSwap;
@@ -13,6 +14,7 @@ use ctutils::CtEq;
 use futures_util::future::join_all;
 use ipnet::IpNet;
 use pgherd_types::{Cluster, Error, Result, bail, err, log_error};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +27,7 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AccessOptions {
     pub login: Option<BasicLogin>,
-    /// Networks, addresses and host names that may send changes. Empty: all.
+    /// Networks, addresses and host names that may send changes.
     pub allowlist: Vec<String>,
     /// Members of the cluster may send changes.
     pub allowlist_include_members: bool,
@@ -69,13 +71,15 @@ pub enum Denied {
     Origin,
     /// The client's address is not in the allowlist.
     Address,
+    /// No access rule is configured, and the client is neither on this host nor a member.
+    Stranger,
     /// No client certificate was presented.
     NoCertificate,
     /// No credentials were sent.
     NoCredentials,
     /// The credentials are wrong.
     WrongCredentials,
-    /// A browser lacks valid credentials, and would send them unencrypted.
+    /// The password is needed, and would cross the network unencrypted although HTTPS is available.
     PlainHttp,
 }
 
@@ -94,14 +98,23 @@ impl Denied {
                 ),
             ),
             Self::Address => Response::text(StatusCode::FORBIDDEN, "Access is denied"),
+            Self::Stranger => Response::text(
+                StatusCode::FORBIDDEN,
+                err!(
+                    "Access is denied: without a password, client certificates or an allowlist, \
+                     only this host and the members may send changes",
+                    hint = "set restapi.authentication or restapi.allowlist on all members, and \
+                            reload them"
+                ),
+            ),
             Self::NoCertificate => {
                 Response::text(StatusCode::FORBIDDEN, "client certificate required")
             }
             Self::PlainHttp => Response::text(
                 StatusCode::FORBIDDEN,
                 err!(
-                    "not authenticated",
-                    hint = "open this address with https, and enter the password there"
+                    "not authenticated: the password is not accepted over plain HTTP",
+                    hint = "use https on the same port, with the CA of pgherd tls ca"
                 ),
             ),
             Self::NoCredentials => unauthorized("no auth header received"),
@@ -125,8 +138,7 @@ pub struct Access {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Caller<'a> {
     pub address: Option<IpAddr>,
-    /// It has a verified client certificate.
-    pub verified: bool,
+    pub client: Client,
     pub authorization: Option<&'a [u8]>,
 }
 
@@ -187,75 +199,97 @@ impl Access {
     }
 
     pub async fn check(&self, caller: Caller<'_>, members: Members<'_>) -> Result<(), Denied> {
-        if !self.allows_address(caller.address, members).await {
+        let counted = match members {
+            Members::Count(cluster) if self.include_members => Some(cluster),
+            Members::Count(_) | Members::Failsafe(_) => None,
+        };
+        if (self.networks.is_some() || counted.is_some())
+            && !self.lists(caller)
+            && !is_member(counted.flatten(), caller).await
+        {
             return Err(Denied::Address);
         }
-        if self.certificate && !caller.verified {
+        if self.is_unconfigured() && !caller.client.local && !members.include(caller).await {
+            return Err(Denied::Stranger);
+        }
+        if self.certificate && !caller.client.verified {
             return Err(Denied::NoCertificate);
         }
-        self.check_login(caller.authorization)
+        self.check_login(caller)
     }
 
-    /// Whether the client may read the current dynamic configuration in full.
-    pub fn check_config_reader(&self, authorization: Option<&[u8]>) -> Result<(), Denied> {
-        match self.private_config {
-            true => self.check_login(authorization),
+    /// Whether the client may read the dynamic configuration at all. Scripts on this host always can.
+    pub fn check_config_reader(&self, caller: Caller<'_>) -> Result<(), Denied> {
+        match self.private_config && !caller.client.local {
+            true => self.check_login(caller),
             false => Ok(()),
         }
     }
 
-    /// Whether the client may see secrets: it has the password or, if none is configured, may send
-    /// changes.
-    pub async fn trusts(&self, caller: Caller<'_>, members: Members<'_>) -> bool {
+    /// Whether the client may see the secrets of all versions of the configuration: it has the password
+    /// or, if none is configured, may send changes.
+    pub async fn trusts(&self, caller: Caller<'_>, cluster: Option<&Cluster>) -> bool {
         match self.login {
-            Some(_) => self.check_login(caller.authorization).is_ok(),
-            None => self.check(caller, members).await.is_ok(),
+            Some(_) => self.check_login(caller).is_ok(),
+            None => self.check(caller, Members::Count(cluster)).await.is_ok(),
         }
     }
 
-    fn check_login(&self, authorization: Option<&[u8]>) -> Result<(), Denied> {
-        match (&self.login, authorization) {
+    /// Whether the client may see those of the current version. Patroni's tools send no password with
+    /// that request, so a known host is sufficient unless the configuration is private.
+    pub async fn shows_config(&self, caller: Caller<'_>, cluster: Option<&Cluster>) -> bool {
+        let is_known = caller.client.local || caller.client.verified || self.lists(caller);
+        self.trusts(caller, cluster).await
+            || (!self.private_config && (is_known || is_member(cluster, caller).await))
+    }
+
+    fn is_unconfigured(&self) -> bool {
+        self.login.is_none()
+            && !self.certificate
+            && self.networks.is_none()
+            && !self.include_members
+    }
+
+    fn check_login(&self, caller: Caller<'_>) -> Result<(), Denied> {
+        match (&self.login, caller.authorization) {
             (None, _) => Ok(()),
+            // Without a challenge, browsers, wget and Ansible never send the password.
+            (Some(_), _) if caller.client.is_exposed() => Err(Denied::PlainHttp),
             (Some(_), None) => Err(Denied::NoCredentials),
             (Some(login), Some(header)) if login.is(header) => Ok(()),
             (Some(_), Some(_)) => Err(Denied::WrongCredentials),
         }
     }
 
-    async fn allows_address(&self, from: Option<IpAddr>, members: Members<'_>) -> bool {
-        let counted = match members {
-            Members::Count(cluster) if self.include_members => Some(cluster),
-            Members::Count(_) | Members::Ignore => None,
-        };
-        if self.networks.is_none() && counted.is_none() {
-            return true;
-        }
-        // an IPv6 socket shows IPv4 clients as ::ffff:a.b.c.d
-        let Some(from) = from.map(|from| from.to_canonical()) else {
-            return false;
-        };
-        if self
-            .networks
-            .iter()
-            .flatten()
-            .any(|network| network.contains(&from))
-        {
-            return true;
-        }
-        match counted.flatten() {
-            Some(cluster) => is_member(cluster, from).await,
-            None => false,
-        }
+    fn lists(&self, caller: Caller<'_>) -> bool {
+        let mut networks = self.networks.iter().flatten();
+        (caller.canonical()).is_some_and(|from| networks.any(|network| network.contains(&from)))
     }
 }
 
-/// Whether `allowlist_include_members` applies to a request.
+impl Caller<'_> {
+    /// An IPv6 socket shows an IPv4 client as `::ffff:a.b.c.d`.
+    fn canonical(self) -> Option<IpAddr> {
+        self.address.map(|it| it.to_canonical())
+    }
+}
+
+/// The cluster as last read, and how it applies to a request.
 #[derive(Clone, Copy, Debug)]
 pub enum Members<'a> {
-    /// It applies, with the cluster as last read.
     Count(Option<&'a Cluster>),
-    /// It does not, because the request must work without a known cluster.
-    Ignore,
+    /// A failsafe request must work on an agent that has never read the cluster, so
+    /// `allowlist_include_members` does not apply to it.
+    Failsafe(Option<&'a Cluster>),
+}
+
+impl Members<'_> {
+    async fn include(self, caller: Caller<'_>) -> bool {
+        match self {
+            Self::Failsafe(None) => true,
+            Self::Count(cluster) | Self::Failsafe(cluster) => is_member(cluster, caller).await,
+        }
+    }
 }
 
 /// Reads a network or an address. `None` for a host name.
@@ -289,13 +323,17 @@ async fn look_up(name: &str) -> Result<Vec<IpAddr>> {
     }
 }
 
-/// True if a member's API has this address. Host names are resolved only if no address matches.
-async fn is_member(cluster: &Cluster, from: IpAddr) -> bool {
-    let urls = cluster
-        .members
-        .values()
-        .filter_map(|member| member.doc.api_url.as_deref());
-    let hosts: Vec<String> = urls.filter_map(host).collect();
+/// True if a member has the client's address. Host names are resolved only if no address matches.
+async fn is_member(cluster: Option<&Cluster>, caller: Caller<'_>) -> bool {
+    let Some((cluster, from)) = cluster.zip(caller.canonical()) else {
+        return false;
+    };
+    let docs = cluster.members.values().map(|member| &member.doc);
+    // The key of a primary in failsafe mode may have expired.
+    let urls = docs
+        .flat_map(|doc| doc.api_url.iter().chain(&doc.conn_url))
+        .chain(cluster.failsafe.iter().flat_map(|it| it.values()));
+    let hosts: BTreeSet<String> = urls.filter_map(|url| host(url)).collect();
     let (addresses, names): (Vec<_>, Vec<_>) = hosts
         .into_iter()
         .partition(|host| host.parse::<IpAddr>().is_ok());

@@ -66,6 +66,11 @@ impl Client {
     pub fn of(request: &HttpRequest) -> Self {
         request.conn_data().copied().unwrap_or_default()
     }
+
+    /// Whether the request has crossed the network unencrypted although HTTPS is available.
+    pub const fn is_exposed(self) -> bool {
+        self.could_encrypt && !self.local
+    }
 }
 
 /// Once set, every write fails, which closes the connection.

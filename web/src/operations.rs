@@ -19,7 +19,7 @@ use crate::requests::{SharedRequests, ask, ask_with_progress};
 use crate::response::Response;
 use crate::summary::departures;
 use crate::targets::SeenMembers;
-use crate::{PublishedStatus, backup, cluster_operation, origin, plain_http, store};
+use crate::{PublishedStatus, backup, cluster_operation, origin, store};
 use actix_web::http::{Method, StatusCode, header};
 use actix_web::{HttpRequest, web};
 use background::Background;
@@ -295,64 +295,41 @@ pub(crate) async fn check_access(
     let members = match operation {
         // The body is signed, and a witness is not a member.
         Operation::Store => return Ok(()),
-        // must work when the cluster is not known
-        Operation::Failsafe => Members::Ignore,
+        Operation::Failsafe => Members::Failsafe(status.cluster()),
         _ => Members::Count(status.cluster()),
     };
-    let verdict = state
-        .access
-        .load_full()
-        .check(caller(request), members)
-        .await;
-    verdict.map_err(|denied| plain_http::without_prompt(denied, request))
+    let access = state.access.load_full();
+    access.check(caller(request), members).await
 }
 
-/// Scripts on the member's own host can always read the dynamic configuration, without its secrets.
 pub(crate) fn check_config_reader(request: &HttpRequest, state: &State) -> Result<(), Denied> {
-    if Client::of(request).local {
-        return Ok(());
-    }
-    let verdict = state
-        .access
-        .load()
-        .check_config_reader(authorization(request));
-    verdict.map_err(|denied| plain_http::without_prompt(denied, request))
+    state.access.load().check_config_reader(caller(request))
 }
 
-/// As in Patroni, `/config` is complete unless the configuration is private.
-pub(crate) fn secrets_in_config(request: &HttpRequest, state: &State) -> Secrets {
-    match state
-        .access
-        .load()
-        .check_config_reader(authorization(request))
-    {
-        Ok(()) => Secrets::Shown,
-        Err(_) => Secrets::Masked,
+pub(crate) async fn secrets_in_config(request: &HttpRequest, state: &State) -> Secrets {
+    let (access, status) = (state.access.load_full(), state.status.load_full());
+    match access.shows_config(caller(request), status.cluster()).await {
+        true => Secrets::Shown,
+        false => Secrets::Masked,
     }
 }
 
 /// The history also has the secrets that were removed from the configuration.
 pub(crate) async fn secrets_in_history(request: &HttpRequest, state: &State) -> Secrets {
     let (access, status) = (state.access.load_full(), state.status.load_full());
-    match access
-        .trusts(caller(request), Members::Count(status.cluster()))
-        .await
-    {
+    match access.trusts(caller(request), status.cluster()).await {
         true => Secrets::Shown,
         false => Secrets::Masked,
     }
 }
 
 fn caller(request: &HttpRequest) -> Caller<'_> {
+    let authorization = request.headers().get(header::AUTHORIZATION);
     Caller {
         address: request.peer_addr().map(|address| address.ip()),
-        verified: Client::of(request).verified,
-        authorization: authorization(request),
+        client: Client::of(request),
+        authorization: authorization.map(|it| it.as_bytes()),
     }
-}
-
-fn authorization(request: &HttpRequest) -> Option<&[u8]> {
-    Some(request.headers().get(header::AUTHORIZATION)?.as_bytes())
 }
 
 async fn execute(

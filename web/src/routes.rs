@@ -250,7 +250,7 @@ async fn respond(request: &HttpRequest, payload: web::Payload, state: &State) ->
         .await
         .map_or_else(|error| error, |keys| Response::json(StatusCode::OK, &keys)),
         Some(Reading::Config) => {
-            let secrets = operations::secrets_in_config(request, state);
+            let secrets = operations::secrets_in_config(request, state).await;
             config::current(&state.status.load(), secrets)
         }
         Some(Reading::ConfigHistory) => {

@@ -1,19 +1,49 @@
 //! Finds valid configurations that give control of the node to anyone who can reach it. The agent
-//! logs them, and `doctor` reports them.
+//! refuses to serve with a sample password, and logs the others. `doctor` reports both.
 
 use crate::NodeSettings;
 use crate::restapi::RestApi;
-use crate::secret::Secret;
 use pgherd_dcs::is_loopback;
 use pgherd_tls::VerifyClient;
-use pgherd_types::{Error, err};
+use pgherd_types::{Error, Result, err};
 
 /// The prefix of every password in the sample configuration and in the manual.
 pub const SAMPLE_PASSWORD: &str = "change-me";
 
 pub fn warnings(settings: &NodeSettings) -> Vec<Error> {
-    let warnings = [open_api(&settings.restapi), sample_passwords(settings)];
+    let refusal = require_own_passwords(settings).err();
+    let warnings = [
+        open_api(&settings.restapi),
+        refusal,
+        sample_logins(settings),
+    ];
     warnings.into_iter().flatten().collect()
+}
+
+/// The defaults that are stricter than Patroni's, as far as they apply to this configuration.
+pub fn restrictions(settings: &NodeSettings) -> Vec<&'static str> {
+    let api = &settings.restapi;
+    let is_reachable = !is_loopback(&api.listen.host);
+    let all = [
+        (
+            !has_credentials(api) && api.allowlist.is_empty() && !api.allowlist_include_members,
+            "the REST API accepts changes only from this host and the members; for other clients, \
+             set restapi.allowlist or restapi.authentication",
+        ),
+        (
+            !api.has_managed_tls(),
+            "GET /config masks secrets, except for this host, the members, restapi.allowlist and \
+             authenticated clients",
+        ),
+        (
+            api.has_managed_tls(),
+            "the REST API accepts the password from other hosts only over HTTPS",
+        ),
+    ];
+    let applicable = all
+        .into_iter()
+        .filter(|(applies, _)| *applies && is_reachable);
+    applicable.map(|(_, text)| text).collect()
 }
 
 pub fn log_warnings(settings: &NodeSettings) {
@@ -22,14 +52,14 @@ pub fn log_warnings(settings: &NodeSettings) {
     }
 }
 
-fn open_api(api: &RestApi) -> Option<Error> {
+fn has_credentials(api: &RestApi) -> bool {
     let needs_certificate = |tls: &pgherd_tls::ServerFiles| tls.verify_client != VerifyClient::None;
-    let has_allowlist = api.allowlist_include_members || !api.allowlist.is_empty();
+    api.authentication.is_some() || api.tls.as_ref().is_some_and(needs_certificate)
+}
+
+fn open_api(api: &RestApi) -> Option<Error> {
     let lists_everyone = api.allowlist.iter().any(|it| it.trim().ends_with("/0"));
-    let is_protected = is_loopback(&api.listen.host)
-        || api.authentication.is_some()
-        || api.tls.as_ref().is_some_and(needs_certificate)
-        || (has_allowlist && !lists_everyone);
+    let is_protected = is_loopback(&api.listen.host) || has_credentials(api) || !lists_everyone;
     (!is_protected).then(|| {
         err!(
             "the REST API on {} accepts changes without authentication, so anyone who can connect \
@@ -40,51 +70,46 @@ fn open_api(api: &RestApi) -> Option<Error> {
     })
 }
 
-fn sample_passwords(settings: &NodeSettings) -> Option<Error> {
-    let is_sample = |password: &str| password.starts_with(SAMPLE_PASSWORD);
-    let has_sample = |password: Option<&Secret>| password.is_some_and(|it| is_sample(it.expose()));
-    let (api, postgresql) = (&settings.restapi.authentication, &settings.postgresql);
-    let rewind = Some(&postgresql.rewind).filter(|role| **role != postgresql.superuser);
-    let mut poolers = settings.pgbouncer.poolers.iter();
-    let dcs_login = settings.dcs.etcd().and_then(|etcd| etcd.login.as_ref());
-    let found = [
-        (
-            "restapi.authentication",
-            has_sample(api.as_ref().map(|login| &login.password)),
-        ),
-        (
-            "postgresql.authentication.superuser",
-            has_sample(postgresql.superuser.password.as_ref()),
-        ),
+/// Fails if the REST API or PostgreSQL would accept a sample password.
+pub fn require_own_passwords(settings: &NodeSettings) -> Result<()> {
+    let (api, postgresql) = (&settings.restapi, &settings.postgresql);
+    let of_api = api.authentication.iter().map(|it| &it.password);
+    let of_api = (of_api.chain(&api.other_passwords)).map(|it| ("restapi.authentication", it));
+    let roles = [
+        ("postgresql.authentication.superuser", &postgresql.superuser),
         (
             "postgresql.authentication.replication",
-            has_sample(postgresql.replication.password.as_ref()),
+            &postgresql.replication,
         ),
-        (
-            "postgresql.authentication.rewind",
-            has_sample(rewind.and_then(|role| role.password.as_ref())),
-        ),
-        (
-            settings.dcs.section(),
-            has_sample(dcs_login.map(|(_, password)| password)),
-        ),
-        (
-            "pgbouncer.poolers",
-            poolers.any(|pooler| pooler.password().is_some_and(is_sample)),
-        ),
+        ("postgresql.authentication.rewind", &postgresql.rewind),
     ];
-    let keys: Vec<_> = found
-        .into_iter()
-        .filter_map(|(key, is_sample)| is_sample.then_some(key))
-        .collect();
-    (!keys.is_empty()).then(|| {
-        err!(
-            "a publicly known sample password is in use in {}",
-            keys.join(", "),
-            hint = "replace it on all members, and for a PostgreSQL role also with ALTER ROLE, \
-                    then reload them"
-        )
-    })
+    // The superuser is also the default for the last role.
+    let count = roles.len() - usize::from(postgresql.rewind == postgresql.superuser);
+    let of_roles = roles[..count].iter();
+    let of_roles = of_roles.filter_map(|(key, role)| Some((*key, role.password.as_ref()?)));
+    let hint = "for a new cluster, run pgherd init; otherwise replace it on all members, and for a \
+                PostgreSQL role also with ALTER ROLE";
+    let found = sample_passwords(of_api.chain(of_roles).map(|(key, it)| (key, it.expose())));
+    found.map_or(Ok(()), |error| Err(error.with_hint(hint)))
+}
+
+/// Other programs accept these passwords.
+fn sample_logins(settings: &NodeSettings) -> Option<Error> {
+    let dcs_login = settings.dcs.etcd().and_then(|etcd| etcd.login.as_ref());
+    let of_dcs = dcs_login.map(|(_, password)| (settings.dcs.section(), password.expose()));
+    let poolers = settings.pgbouncer.poolers.iter();
+    let of_poolers = poolers.filter_map(|it| Some(("pgbouncer.poolers", it.password()?)));
+    let found = sample_passwords(of_dcs.into_iter().chain(of_poolers))?;
+    Some(found.with_hint("replace it there and on all members, then reload them"))
+}
+
+/// Takes keys and their passwords.
+fn sample_passwords<'a>(all: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Error> {
+    let samples = all.filter(|(_, password)| password.starts_with(SAMPLE_PASSWORD));
+    let mut keys = Vec::from_iter(samples.map(|(key, _)| key));
+    keys.dedup();
+    let keys = keys.join(", ");
+    (!keys.is_empty()).then(|| err!("a publicly known sample password is in use in {keys}"))
 }
 
 #[cfg(test)]
@@ -110,15 +135,15 @@ mod tests {
     }
 
     #[test]
-    fn an_api_is_open_unless_it_is_local_or_restricted() {
+    fn an_api_is_open_only_if_its_allowlist_has_every_address() {
         for (keys, is_open) in [
-            ("listen: '*:8008'", true),
-            ("listen: '192.0.2.1:8008'", true),
-            ("listen: '*:8008', certfile: /a", true),
+            ("listen: '*:8008'", false),
             ("listen: '*:8008', allowlist: [0.0.0.0/0]", true),
-            ("listen: '127.0.0.1:8008'", false),
-            ("listen: '[::1]:8008'", false),
-            ("listen: '*:8008', auth: 'admin:wax-seal'", false),
+            ("listen: '[::1]:8008', allowlist: ['::/0']", false),
+            (
+                "listen: '*:8008', allowlist: [0.0.0.0/0], auth: 'admin:wax-seal'",
+                false,
+            ),
             ("listen: '*:8008', allowlist: [192.0.2.0/24]", false),
             ("listen: '*:8008', allowlist_include_members: true", false),
             (
@@ -136,9 +161,7 @@ mod tests {
         let pooler = "pgbouncer: {poolers: ['host=pg1 user=a password=change-me-3'], \
                       databases: {app: app}, databases_file: /databases.ini}";
         let sample = include_str!("../../../config/pgherd.yml");
-        let [warning] = &warnings_of(&format!("{sample}{pooler}\n"))[..] else {
-            panic!("the sample requires authentication, so only its passwords are reported");
-        };
+        let warning = Error::join(&warnings_of(&format!("{sample}{pooler}\n")));
         for key in ["restapi", "superuser", "replication", "pgbouncer"] {
             assert!(warning.to_string().contains(key), "{key}: {warning}");
         }

@@ -39,8 +39,7 @@ class SoakCluster(LocalCliCluster):
         self.dynamic |= {"backup": BACKUP_SCHEDULE, "max_timelines_history": HISTORY_ROWS}
         configure_for_workload(self)
         for node in self.nodes:
-            authentication = self.node_config(node)["restapi"]["authentication"]
-            node.rest.credentials = (authentication["username"], authentication["password"])
+            node.rest = self.rest_with_credentials(node)
             # The systemd unit sets these variables.
             node.environment |= {"MALLOC_ARENA_MAX": "1", "PG_MALLOC_ARENA_MAX": "0"}
 

@@ -55,17 +55,21 @@ def no_clear_password(cluster):
     assert [frame for frame in frames if any(secret.lower().encode() in frame.lower() for secret in secrets)] == []
 
 
-def test_scripts_can_use_plain_http_but_the_configuration_needs_the_password(cluster):
+def test_health_checks_can_use_plain_http_but_the_password_needs_https(cluster):
     node = cluster.wait_healthy()
-    for client in (anonymous(node), anonymous(node, run(node, "tls", "ca"))):
+    plain, encrypted = anonymous(node), anonymous(node, run(node, "tls", "ca"))
+    for client in (plain, encrypted):
         for path in ("/primary", "/metrics", "/patroni", "/cluster"):
             client.get(path, timeout=10).expect(200)
-        for path in ("/config", "//config/x"):
-            assert "WWW-Authenticate" in client.get(path, timeout=10).expect(401).headers
-        dataclasses.replace(client, credentials=("admin", "wrong")).get("/config", timeout=10).expect(401)
-        client.credentials = cluster.credentials
-        client.get("/config", timeout=10).expect(200)
-        client.post("/reload", {}).expect(202)
+    for path in ("/config", "//config/x"):
+        assert "WWW-Authenticate" in encrypted.get(path, timeout=10).expect(401).headers
+        assert "WWW-Authenticate" not in plain.get(path, timeout=10).expect(403).headers
+    dataclasses.replace(encrypted, credentials=("admin", "wrong")).get("/config", timeout=10).expect(401)
+    plain.credentials = encrypted.credentials = cluster.credentials
+    encrypted.get("/config", timeout=10).expect(200)
+    encrypted.post("/reload", {}).expect(202)
+    plain.get("/config", timeout=10).expect(403)
+    plain.post("/reload", {}).expect(403)
     with entered(cluster.network.namespace(node.name)):
         for address in ("127.0.0.1", node.address):
             RestClient(address, node.rest.port).get("/config", timeout=10).expect(200)

@@ -55,19 +55,75 @@ async fn addresses_are_compared_with_the_list() {
         ("127.0.0.2", false),
     ] {
         assert_eq!(
-            allows(options(&networks, false), from, Members::Ignore).await,
+            allows(options(&networks, false), from, Members::Failsafe(None)).await,
             allowed,
             "{from}"
         );
     }
-    assert!(allows(options(&[], false), "11.0.0.1", Members::Count(None)).await);
+}
+
+fn remote(address: &str) -> Caller<'static> {
+    Caller {
+        address: address.parse().ok(),
+        ..Caller::default()
+    }
+}
+
+#[actix_rt::test]
+async fn without_rules_only_this_host_and_the_members_are_accepted() {
+    let (access, cluster) = (Access::without_names(&AccessOptions::default()), cluster());
+    let (member, stranger) = (remote("10.0.0.2"), remote("10.0.0.3"));
+    let mut local = stranger;
+    local.client.local = true;
+    for (caller, members, outcome) in [
+        (local, Members::Count(None), Ok(())),
+        (member, Members::Count(Some(&cluster)), Ok(())),
+        (
+            stranger,
+            Members::Count(Some(&cluster)),
+            Err(Denied::Stranger),
+        ),
+        (member, Members::Count(None), Err(Denied::Stranger)),
+        (member, Members::Failsafe(None), Ok(())),
+        (
+            stranger,
+            Members::Failsafe(Some(&cluster)),
+            Err(Denied::Stranger),
+        ),
+    ] {
+        assert_eq!(access.check(caller, members).await, outcome, "{caller:?}");
+    }
+}
+
+#[actix_rt::test]
+async fn a_stranger_needs_the_password_for_the_secrets_of_the_configuration() {
+    let cluster = cluster();
+    for login in [None, Some(BasicLogin::new("admin", "s:cret"))] {
+        let access = Access::without_names(&AccessOptions {
+            login: login.clone(),
+            ..options(&["10.9.9.9"], false)
+        });
+        let with_password = Caller {
+            authorization: Some(b"Basic YWRtaW46czpjcmV0"),
+            ..remote("10.0.0.3")
+        };
+        for (caller, is_shown) in [
+            (remote("10.0.0.2"), true),
+            (remote("10.9.9.9"), true),
+            (remote("10.0.0.3"), false),
+            (with_password, login.is_some()),
+        ] {
+            let shown = access.shows_config(caller, Some(&cluster)).await;
+            assert_eq!(shown, is_shown, "{caller:?}");
+        }
+    }
 }
 
 #[actix_rt::test]
 async fn an_allowlist_without_a_usable_entry_denies_all_clients() {
     for bad in [&["10.0.0.0/99"][..], &[""], &["a b", "/"]] {
         assert!(
-            !allows(options(bad, false), "127.0.0.1", Members::Ignore).await,
+            !allows(options(bad, false), "127.0.0.1", Members::Failsafe(None)).await,
             "{bad:?}"
         );
     }
@@ -88,10 +144,17 @@ async fn members_are_allowed_only_if_configured() {
         "no members are known"
     );
     assert!(
-        allows(options(&[], true), "10.0.0.3", Members::Ignore).await,
+        allows(options(&[], true), "10.0.0.3", Members::Failsafe(None)).await,
         "only members were listed"
     );
-    assert!(!allows(options(&["10.9.9.9"], true), "10.0.0.2", Members::Ignore).await);
+    assert!(
+        !allows(
+            options(&["10.9.9.9"], true),
+            "10.0.0.2",
+            Members::Failsafe(None)
+        )
+        .await
+    );
     cluster.members.get_mut(&"pg2".into()).unwrap().doc.api_url =
         Some("https://localhost:8008/patroni".into());
     assert!(allows(options(&[], true), "::ffff:127.0.0.1", count(&cluster)).await);
@@ -104,7 +167,9 @@ async fn members_are_allowed_only_if_configured() {
 async fn a_client_without_an_address_is_on_no_list() {
     let access = Access::without_names(&options(&["0.0.0.0/0"], false));
     assert_eq!(
-        access.check(Caller::default(), Members::Ignore).await,
+        access
+            .check(Caller::default(), Members::Failsafe(None))
+            .await,
         Err(Denied::Address)
     );
 }
@@ -125,10 +190,13 @@ async fn a_certificate_comes_before_credentials() {
             access
                 .check(
                     Caller {
-                        verified,
+                        client: Client {
+                            verified,
+                            ..Client::default()
+                        },
                         ..Caller::default()
                     },
-                    Members::Ignore
+                    Members::Failsafe(None)
                 )
                 .await,
             Err(outcome)
@@ -167,7 +235,7 @@ async fn credentials_must_be_exactly_right() {
                     authorization: header.map(str::as_bytes),
                     ..Caller::default()
                 },
-                Members::Ignore,
+                Members::Failsafe(None),
             )
             .await;
         assert_eq!(response, outcome, "{header:?}");

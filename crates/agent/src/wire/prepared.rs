@@ -4,7 +4,7 @@
 use crate::tls::{self, Certificates};
 use pgherd_dcs::DcsOptions;
 use pgherd_messages::webhook::Webhook;
-use pgherd_node_config::NodeSettings;
+use pgherd_node_config::{NodeSettings, exposure};
 use pgherd_tls::{ClientConfig, ClientFiles};
 use pgherd_types::{Result, ResultExt};
 use std::sync::Arc;
@@ -23,6 +23,7 @@ impl Prepared {
     /// An error names the section and the file. A valid but questionable configuration logs
     /// warnings.
     pub fn read(settings: &NodeSettings) -> Result<Self> {
+        exposure::require_own_passwords(settings)?;
         let dcs = settings.dcs_options(settings.dcs.backend()?);
         let certificates = Certificates::read(settings)?;
         tls::warn(settings);
