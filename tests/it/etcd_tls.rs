@@ -87,3 +87,35 @@ fn server_and_client_certificates_are_rotated_under_a_running_primary() {
     cluster.await_acks(&writer, 10);
     assert_undisturbed(&writer.stop());
 }
+
+#[test]
+fn an_untrusted_etcd_is_used_only_if_the_verification_is_disabled() {
+    let authority = Authority::new();
+    let mut cluster = Cluster::prepare(1, options());
+    let place = cluster.directory().to_owned();
+    let tls = EtcdTls {
+        authority: write(&place, "ca.pem", &authority.pem()),
+        server: files(&place, "server", authority.sign(Usage::Both, None)),
+        client: Some(files(&place, "ctl", authority.sign(Usage::Client, None))),
+    };
+    cluster.etcd = Etcd::start_setup(&EtcdSetup {
+        tls: Some(tls),
+        ..EtcdSetup::members(1)
+    });
+    let node = &cluster.nodes[0];
+    agents_files(node, &authority, &authority.pem());
+    over_tls(node, &cluster.etcd[0]);
+    let text = std::fs::read_to_string(node.config()).expect("read the configuration");
+    let list_with = |key: &str| {
+        let changed = text.replace("  cacert:", &format!("  {key}\n  # cacert:"));
+        std::fs::write(node.config(), changed).expect("write the configuration");
+        let output = node.command().arg("-c").arg(node.config()).arg("list").output();
+        String::from_utf8_lossy(&output.expect("run pgherd list").stderr).into_owned()
+    };
+    for key in ["", "verify_hostname: false"] {
+        let error = list_with(key);
+        assert!(error.contains("etcd3.verify: false"), "{error}");
+    }
+    let error = list_with("verify: false");
+    assert!(!error.contains("certificate"), "{error}");
+}

@@ -49,6 +49,8 @@ const ETCD: &[(&str, Kind)] = &[
     ("CACERT", Text),
     ("CERT", Text),
     ("KEY", Text),
+    ("VERIFY", Bool),
+    ("VERIFY_HOSTNAME", Bool),
     // Read only in order to reject it.
     ("NAMESPACE", Text),
 ];

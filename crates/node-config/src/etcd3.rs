@@ -225,10 +225,12 @@ fn tls(section: &Section, maybe_used: bool) -> Result<ClientFiles, SettingsError
         key,
         password: None,
     });
+    let is_off = |key| section.flag(key).map(|it| it == Some(false));
     Ok(ClientFiles {
         authorities,
         identity,
-        unverified_if_unnamed: true,
+        insecure: is_off("verify")?,
+        any_name: is_off("verify_hostname")?,
         ..ClientFiles::default()
     })
 }

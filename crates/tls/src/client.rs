@@ -25,9 +25,8 @@ pub struct ClientFiles {
     pub inline: Vec<PemFile>,
     /// Disables verification of server certificates.
     pub insecure: bool,
-    /// If no CA is configured, accept a server that the system trust store rejects, and log one
-    /// warning.
-    pub unverified_if_unnamed: bool,
+    /// Accepts a certificate from a trusted CA for any host name.
+    pub any_name: bool,
     /// Replaces `authorities` and `identity`. Each `read` issues a new certificate.
     pub issuer: Option<Issuer>,
 }
@@ -37,7 +36,7 @@ pub struct ClientMaterial {
     authorities: Option<PemFile>,
     identity: Option<Identity>,
     insecure: bool,
-    unverified_if_unnamed: bool,
+    any_name: bool,
 }
 
 impl ClientFiles {
@@ -63,7 +62,7 @@ impl ClientFiles {
             authorities,
             identity,
             insecure: self.insecure,
-            unverified_if_unnamed: self.unverified_if_unnamed,
+            any_name: self.any_name,
         })
     }
 }
@@ -72,11 +71,6 @@ impl ClientMaterial {
     /// Builds the rustls configuration. May block while it reads the system trust store.
     pub fn config(&self) -> Result<Arc<ClientConfig>> {
         let authorities = self.authorities()?;
-        if self.unverified_if_unnamed && self.authorities.is_none() {
-            return self
-                .config_with(VerifyServer::warn_if_untrusted(authorities))
-                .map(Arc::new);
-        }
         if !self.insecure && authorities.roots.is_empty() {
             bail!(
                 "the system trust store is empty",
@@ -145,10 +139,10 @@ impl ClientMaterial {
     }
 
     fn verifier(&self, authorities: Authorities) -> VerifyServer {
-        if self.insecure {
-            VerifyServer::accept_any()
-        } else {
-            VerifyServer::by(authorities)
+        match (self.insecure, self.any_name) {
+            (true, _) => VerifyServer::accept_any(),
+            (false, true) => VerifyServer::by(authorities).with(Names::Any),
+            (false, false) => VerifyServer::by(authorities),
         }
     }
 

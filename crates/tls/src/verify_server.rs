@@ -5,8 +5,6 @@ use crate::fingerprint::fingerprint;
 use crate::legacy::{LegacyCertificate, parsable};
 use crate::provider;
 use crate::revocation::Revocations;
-use pgherd_log_once::LogOnce;
-use pgherd_types::log_warning;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
@@ -30,8 +28,6 @@ pub struct VerifyServer {
     trust: Trust,
     /// Fingerprints of certificates that are known to be this server's.
     known: Vec<String>,
-    /// If set, untrusted certificates are accepted, with one warning.
-    untrusted_warning: Option<Arc<LogOnce>>,
     names: Names,
     revocations: Revocations,
 }
@@ -51,7 +47,6 @@ impl VerifyServer {
             provider: provider(),
             trust: Trust::Every,
             known: Vec::new(),
-            untrusted_warning: None,
             names: Names::Any,
             revocations: Revocations::default(),
         }
@@ -68,17 +63,8 @@ impl VerifyServer {
             provider: provider(),
             trust,
             known: Vec::new(),
-            untrusted_warning: None,
             names,
             revocations: Revocations::default(),
-        }
-    }
-
-    /// Also accepts untrusted certificates, and logs a warning for the first one.
-    pub fn warn_if_untrusted(authorities: Authorities) -> Self {
-        Self {
-            untrusted_warning: Some(Arc::default()),
-            ..Self::by(authorities)
         }
     }
 
@@ -157,20 +143,7 @@ impl ServerCertVerifier for VerifyServer {
             verdict => verdict,
         };
         let verdict = verdict.or_else(|refusal| authorities.accept_listed(certificate, refusal));
-        match (verdict, &self.untrusted_warning) {
-            (Err(refusal), Some(warning)) => {
-                if warning.is_first() {
-                    log_warning!(
-                        "could not verify the certificate of {} ({refusal}); continuing without \
-                         protection against man-in-the-middle attacks",
-                        name.to_str(),
-                        hint = "set cacert"
-                    );
-                }
-                Ok(ServerCertVerified::assertion())
-            }
-            (verdict, _) => verdict.map(|()| ServerCertVerified::assertion()),
-        }
+        verdict.map(|()| ServerCertVerified::assertion())
     }
     fn verify_tls12_signature(
         &self,

@@ -42,7 +42,12 @@ pub(crate) fn from_send_error(section: &str, url: &str, error: &SendRequestError
         ))
     } else if details.contains("UnknownIssuer") {
         cause.with_hint(format!(
-            "set {section}.cacert to the CA that signed etcd's certificate"
+            "set {section}.cacert to the CA that signed etcd's certificate, or accept any with \
+             {section}.verify: false"
+        ))
+    } else if details.contains("NotValidForName") {
+        cause.with_hint(format!(
+            "use a host name from etcd's certificate, or set {section}.verify_hostname: false"
         ))
     } else {
         cause.with_hints(advice(&details))

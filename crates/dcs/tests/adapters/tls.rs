@@ -113,16 +113,15 @@ async fn a_server_is_verified_and_may_require_a_client_certificate() {
     cause(reached(&etcd, Some(authority.file()), None), "etcd3.cert").await;
     cause(reached(&etcd, None, Some(&client)), "etcd3.cacert").await;
 
-    // The behavior when no CA is configured: the server is accepted with a warning.
     let files = ClientFiles {
         identity: Some(identity(&client)),
-        unverified_if_unnamed: true,
+        insecure: true,
         ..ClientFiles::default()
     };
     node_at("a", with_files(&etcd, &files))
         .read(soon())
         .await
-        .expect("no CA is configured");
+        .expect("the verification is disabled");
 
     // With password authentication, the client certificate must not have a CommonName.
     etcd.enable_auth(
