@@ -1,8 +1,9 @@
 //! Sends signed requests to the agents of the store.
 
-use crate::encryption::KeyPair;
+use crate::encryption::{Encrypted, KeyPair};
 use crate::http::{self, PROBE_TIMEOUT};
-use crate::message::{Command, Request, Response, Signed};
+use crate::keys::KeyCopy;
+use crate::message::{Command, Position, Request, Response, Signed};
 use crate::options::{Access, Agent};
 use crate::secret::{Secret, random};
 use crate::{RequestError, directory};
@@ -11,6 +12,7 @@ use pgherd_api::status::Status;
 use pgherd_membership::{Report, Role};
 use pgherd_tls::{ClientFiles, Unnamed};
 use pgherd_types::{Result, ResultExt, bail, err};
+use serde::Serialize;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -121,13 +123,34 @@ impl Agents {
         agent: &Agent,
         message: impl FnOnce(Role) -> Value,
     ) -> Result<Value> {
+        let command = Command::Deliver(self.encrypt(agent, message).await?);
+        Ok(self.command(agent, command).await?.result)
+    }
+
+    /// The agent's copy of the keys, and the end of its WAL if PostgreSQL is not serving.
+    pub async fn keys(&self, agent: &Agent) -> Result<(KeyCopy, Option<Position>)> {
+        let own = KeyPair::generate()?;
+        let response = self
+            .command(agent, Command::Keys(own.public.clone()))
+            .await?;
+        let keys = response.keys.ok_or("the response has no keys")?;
+        Ok((own.decrypt(&keys)?, response.position))
+    }
+
+    /// Has the agent create a new store with these keys.
+    pub async fn recover(&self, agent: &Agent, keys: &KeyCopy) -> Result<Response> {
+        let command = Command::RecoverFrom(self.encrypt(agent, |_| keys).await?);
+        self.command(agent, command).await
+    }
+
+    async fn encrypt<T: Serialize>(
+        &self,
+        agent: &Agent,
+        message: impl FnOnce(Role) -> T,
+    ) -> Result<Encrypted> {
         let response = self.command(agent, Command::NewKey).await?;
         let key: Vec<u8> = serde_json::from_value(response.result)?;
-        let encrypted = KeyPair::generate()?.encrypt(&key, &message(response.report.role))?;
-        Ok(self
-            .command(agent, Command::Deliver(encrypted))
-            .await?
-            .result)
+        KeyPair::generate()?.encrypt(&key, &message(response.report.role))
     }
 
     /// The URL of the status document of an agent that runs a database.

@@ -4,6 +4,7 @@ use crate::encryption::{Encrypted, KeyPair, failed};
 use parking_lot::Mutex;
 use pgherd_types::{Result, err};
 use ring::error::Unspecified;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 
@@ -28,10 +29,14 @@ impl Inbox {
         Ok(json!(self.key.lock().insert(KeyPair::generate()?).public))
     }
 
-    pub async fn deliver(&self, message: Encrypted) -> Result<Value> {
+    pub fn decrypt<T: DeserializeOwned>(&self, message: &Encrypted) -> Result<T> {
         let key = self.key.lock().take().ok_or_else(|| failed(Unspecified))?;
+        key.decrypt(message)
+    }
+
+    pub async fn deliver(&self, message: &Encrypted) -> Result<Value> {
         let (responder, response) = oneshot::channel();
-        let delivery = (key.decrypt(message)?, responder);
+        let delivery = (self.decrypt(message)?, responder);
         // A delivery that is not accepted closes its channel.
         drop(
             self.recipient

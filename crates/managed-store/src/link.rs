@@ -3,6 +3,7 @@
 
 use crate::callers::Callers;
 use crate::conditions::STALE;
+use crate::encryption::KeyPair;
 use crate::inbox::{Delivery, Inbox};
 use crate::keys::KeyCopy;
 use crate::message::{Command, Position, Request, Response, Signed};
@@ -189,7 +190,13 @@ impl Link {
             self.callers.note(name, report);
         }
         let operation = request.command.as_ref().and_then(|(_, it)| it.operation());
-        let wants_keys = matches!(request.command, Some((_, Command::Keys)));
+        let keys = match &request.command {
+            Some((_, Command::Keys(reader))) => {
+                Some(KeyPair::generate()?.encrypt(reader, &*received.keys)?)
+            }
+            _ => None,
+        };
+        let wants_keys = keys.is_some();
         let result = match request.command.filter(|_| !wants_keys) {
             Some((challenge, command)) => self.execute(challenge, command).await,
             None => Ok(Value::Null),
@@ -213,7 +220,7 @@ impl Link {
             report: published.report.clone(),
             status: self.status(),
             members: published.members.clone(),
-            keys: wants_keys.then(|| KeyCopy::clone(&published.keys)),
+            keys,
             error: result.as_ref().err().cloned(),
             result: result.unwrap_or_default(),
         };
@@ -237,9 +244,13 @@ impl Link {
             })?;
         match command {
             Command::NewKey => self.inbox.new_key(),
-            Command::Deliver(message) => timeout(COMMAND_TIMEOUT, self.inbox.deliver(message))
+            Command::Deliver(message) => timeout(COMMAND_TIMEOUT, self.inbox.deliver(&message))
                 .await
                 .map_err(|_| busy())?,
+            Command::RecoverFrom(keys) => {
+                let command = Command::Recover(self.inbox.decrypt(&keys)?);
+                self.command(command).await.map(|()| Value::Null)
+            }
             command => self.command(command).await.map(|()| Value::Null),
         }
     }

@@ -37,15 +37,19 @@ pub(crate) struct Request {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Command {
-    /// Fills `Response::keys` and `Response::position`.
-    Keys,
+    /// Fills `Response::position`, and `Response::keys` for the owner of this public key.
+    Keys(Vec<u8>),
     Restart,
     /// Holds a name or an ID.
     Remove(String),
+    /// A `KeyCopy`. The dynamic configuration in it can contain secrets.
+    RecoverFrom(Encrypted),
+    /// The same after its decryption.
+    #[serde(skip)]
     Recover(KeyCopy),
     /// Fails if `Restart` would.
     CheckRestart,
-    /// Returns the public key for one `Deliver`.
+    /// Returns the public key for one `Deliver` or `RecoverFrom`.
     NewKey,
     Deliver(Encrypted),
 }
@@ -58,8 +62,8 @@ impl Command {
             Self::Remove(member) => {
                 Some(format!("store remove {}", crate::http::printable(member)))
             }
-            Self::Recover(_) => Some("store recover".to_owned()),
-            Self::Keys | Self::CheckRestart | Self::NewKey | Self::Deliver(_) => None,
+            Self::RecoverFrom(_) | Self::Recover(_) => Some("store recover".to_owned()),
+            Self::Keys(_) | Self::CheckRestart | Self::NewKey | Self::Deliver(_) => None,
         }
     }
 }
@@ -73,7 +77,7 @@ pub struct Response {
     pub status: StoreStatus,
     /// The last member list that the agent has read from a quorum.
     pub members: Vec<EtcdMember>,
-    pub keys: Option<KeyCopy>,
+    pub(crate) keys: Option<Encrypted>,
     /// The end of the WAL in the data directory while PostgreSQL is not serving, or why it is unknown.
     pub position: Option<Position>,
     /// Only from a witness, which has no member key for them.

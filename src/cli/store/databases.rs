@@ -4,7 +4,7 @@ use super::{Store, Survey};
 use crate::cli::console::Stop;
 use futures_util::future::join_all;
 use pgherd_api::status::Status;
-use pgherd_managed_store::{Agent, Command, KeyCopy, Position};
+use pgherd_managed_store::{Agent, KeyCopy, Position};
 use pgherd_membership::recovery::{Database, Databases};
 use pgherd_messages::store_manager::Role;
 use pgherd_types::{Lsn, err};
@@ -15,11 +15,10 @@ use std::collections::BTreeMap;
 pub(super) async fn find(store: &Store<'_>, survey: &Survey) -> Result<(KeyCopy, Databases), Stop> {
     let (mut copies, mut positions) = (Vec::new(), BTreeMap::new());
     for (agent, _) in &survey.responding {
-        let response = store.agents.command(agent, Command::Keys).await;
         let failed = |cause| Stop::Error(err!("could not query {}", agent.name, source = cause));
-        let response = response.map_err(failed)?;
-        copies.extend(response.keys);
-        positions.insert(agent.name.clone(), response.position);
+        let (keys, position) = store.agents.keys(agent).await.map_err(failed)?;
+        copies.push(keys);
+        positions.insert(agent.name.clone(), position);
     }
     copies.sort_by_key(|copy| copy.version);
     let mut urls = BTreeMap::new();
@@ -73,11 +72,8 @@ async fn query(
         None => {
             let address = url.split('/').nth(2).unwrap_or_default().to_owned();
             let name = name.to_owned();
-            let response = store
-                .agents
-                .command(&Agent { name, address }, Command::Keys)
-                .await;
-            response.ok().and_then(|it| it.position)
+            let response = store.agents.keys(&Agent { name, address }).await;
+            response.ok().and_then(|(_, position)| position)
         }
     };
     Some(Database {

@@ -5,7 +5,7 @@ use super::{Store, Survey, databases, status};
 use crate::cli::console::{Outcome, Stop, Verdict};
 use clap::Args;
 use pgherd_api_client::printable;
-use pgherd_managed_store::{Agent, Command, KeyCopy, RequestError, Response};
+use pgherd_managed_store::{Agent, KeyCopy, RequestError, Response};
 use pgherd_membership::recovery::{self, Databases, Findings};
 use pgherd_types::{Error, Result, err};
 use std::collections::BTreeSet;
@@ -149,7 +149,7 @@ async fn found(store: &Store<'_>, founder: &Agent, keys: KeyCopy) -> Result<Resp
         "the recovery continues if {name} has accepted the request",
         hint = "follow it with pgherd store status"
     ));
-    let accepted = store.agents.command(founder, Command::Recover(keys)).await;
+    let accepted = store.agents.recover(founder, &keys).await;
     let old_generation = accepted.map_err(failed)?.report.record.generation;
     store.console.print(format!(
         "Waiting {} s for the old leases to expire, then creating a new store on {name}",

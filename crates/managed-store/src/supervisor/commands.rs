@@ -51,7 +51,7 @@ impl Running {
 
     async fn try_command(&mut self, command: &Command, round: &mut Round) -> Result<()> {
         match command {
-            Command::Keys | Command::NewKey | Command::Deliver(_) => {}
+            Command::Keys(_) | Command::RecoverFrom(_) | Command::NewKey | Command::Deliver(_) => {}
             Command::CheckRestart => {
                 if round.facts.local().is_some_and(|it| it.has_quorum) {
                     check_restart(&round.facts)?;
