@@ -12,6 +12,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
 /// PostgreSQL truncates a longer identifier.
 const NAME_BYTES_MAX: usize = 63;
+const LOOPBACK: [IpAddr; 2] = [
+    IpAddr::V4(Ipv4Addr::LOCALHOST),
+    IpAddr::V6(Ipv6Addr::LOCALHOST),
+];
 const RESERVED_NAMES: [&str; 6] = [
     "none",
     "postgres",
@@ -91,31 +95,33 @@ impl Access {
         ))
     }
 
-    /// The allowed networks may also replicate, so that a member can be added there.
-    pub fn pg_hba(&self, members: &[Machine]) -> Result<Vec<String>> {
-        let sources = match self.allow.is_empty() {
-            true => vec!["all".to_owned()],
-            false => self
-                .networks(members)?
-                .iter()
-                .map(IpNet::to_string)
-                .collect(),
+    /// The allowed networks may also replicate, so that a member can be added there. `requires_tls`
+    /// does not apply to loopback addresses.
+    pub fn pg_hba(&self, members: &[Machine], requires_tls: bool) -> Result<Vec<String>> {
+        let remote = if requires_tls { "hostssl" } else { "host" };
+        let rule = |it: IpNet| match it.addr().is_loopback() {
+            true => ("host", it.to_string()),
+            false => (remote, it.to_string()),
+        };
+        let sources: Vec<_> = if self.allow.is_empty() {
+            let loopback = LOOPBACK.into_iter().filter(|_| requires_tls);
+            let loopback = loopback.map(|it| rule(it.into()));
+            loopback.chain([(remote, "all".to_owned())]).collect()
+        } else {
+            self.networks(members)?.into_iter().map(rule).collect()
         };
         let mut lines = vec!["local all all peer".to_owned()];
         for database_and_role in ["all all", "replication replicator"] {
-            lines.extend(
-                sources
-                    .iter()
-                    .map(|it| format!("host {database_and_role} {it} scram-sha-256")),
-            );
+            let line =
+                |(kind, it): &(_, _)| format!("{kind} {database_and_role} {it} scram-sha-256");
+            lines.extend(sources.iter().map(line));
         }
         Ok(lines)
     }
 
     /// Members are listed by address, because a name in `pg_hba.conf` depends on reverse DNS.
     pub fn networks(&self, members: &[Machine]) -> Result<Vec<IpNet>> {
-        let mut addresses =
-            BTreeSet::from([Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]);
+        let mut addresses = BTreeSet::from(LOOPBACK);
         // A client on the primary connects to the virtual IP address from that same address.
         addresses.extend(self.virtual_ip.map(|it| it.addr()));
         for member in members {
@@ -153,7 +159,7 @@ mod tests {
     fn members_outside_the_allowed_networks_can_replicate() {
         let is_excluded = |access: &Access, address: &str| {
             let lines = access
-                .pg_hba(&[Machine::parse("a=127.0.2.1").unwrap()])
+                .pg_hba(&[Machine::parse("a=127.0.2.1").unwrap()], true)
                 .unwrap();
             let mut options = pgherd_postgres::PostgresOptions::new("a".into(), "", "".as_ref());
             (options.pg_hba, options.replication.username) = (lines, Some("replicator".to_owned()));

@@ -74,6 +74,10 @@ pub fn difference(existing: &Value, mut generated: Value, compares_memory: bool)
     if compares_memory && get(existing, MEMORY) != get(&generated, MEMORY) {
         return Some(MEMORY.to_owned());
     }
+    const RULES: &str = "bootstrap.dcs.postgresql.pg_hba";
+    if remote_rules(get(existing, RULES)) == remote_rules(get(&generated, RULES)) {
+        set(&mut generated, RULES, Value::Null);
+    }
     let is_rotated = !existing[SECTION].is_null();
     let secrets = keys(|_| is_rotated);
     for key in NOT_COMPARED
@@ -84,6 +88,17 @@ pub fn difference(existing: &Value, mut generated: Value, compares_memory: bool)
         set(&mut generated, key, Value::Null);
     }
     first_difference(existing, &generated).map(|path| path.join("."))
+}
+
+/// What `--allow` determines. Whether a rule requires TLS depends on the release of the first run.
+fn remote_rules(lines: &Value) -> Vec<String> {
+    let lines = lines
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str);
+    let remote = lines.filter(|it| !it.contains(" 127.0.0.1/32 ") && !it.contains(" ::1/128 "));
+    remote.map(|it| it.replace("hostssl ", "host ")).collect()
 }
 
 fn first_difference<'a>(existing: &Value, generated: &'a Value) -> Option<Vec<&'a str>> {

@@ -136,7 +136,7 @@ impl<'a> SourceCluster<'a> {
                 new.entry(),
                 other.entry(),
                 hint = "choose another name and address, or first run pgherd member remove {}",
-                other.name
+                pgherd_types::shell_word(&other.name)
             );
         }
         if self

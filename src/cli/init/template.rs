@@ -49,7 +49,9 @@ pub fn database(
     bin_dir: &Path,
     tuning: &Tuning,
 ) -> Result<String> {
-    let lines = plan.access.pg_hba(&plan.databases)?;
+    // Rules in each member's own file must equal those of the existing members.
+    let requires_tls = plan.ca_key.is_some() && plan.shares_pg_hba;
+    let lines = plan.access.pg_hba(&plan.databases, requires_tls)?;
     let items: String = lines.iter().map(|line| item(line)).collect();
     let pg_hba = format!("  pg_hba:                    # replaces pg_hba.conf\n{items}");
     let (shared, pg_hba) = match plan.shares_pg_hba {

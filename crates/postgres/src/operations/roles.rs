@@ -169,6 +169,11 @@ pub(crate) async fn create_application(server: &Postgres, session: &Session) -> 
             .rows(&create, options.ctl_timeout)
             .await
             .tried(action)?;
+        let revoke = format!(
+            "REVOKE CONNECT ON DATABASE {} FROM PUBLIC",
+            identifier(&name)
+        );
+        run(session, &revoke).await?;
     }
     Ok(())
 }

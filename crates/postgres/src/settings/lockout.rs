@@ -84,7 +84,7 @@ pub fn lockouts(
     Vec::from_iter((!list.is_empty()).then(|| {
         err!(
             "pg_hba.conf would reject connections that pgherd needs: {list}",
-            hint = "admit these roles with scram-sha-256, before any rule with another method such as ldap"
+            hint = "admit these roles with scram-sha-256, before any rule with another method such as ldap; a hostssl rule needs ssl = on"
         )
     }))
 }
@@ -126,12 +126,18 @@ fn published_roles(cluster: &Cluster) -> Option<PostgresOptions> {
 fn rules(options: &PostgresOptions, dynamic: &str, role: RoleClass) -> Vec<String> {
     let dynamic = DynamicConfig::first(dynamic).unwrap_or_default();
     let config = ServerConfig::merge(options, &dynamic, &FindingSet::default());
-    match &config.for_role(role).pg_hba[..] {
+    let mut lines = match &config.for_role(role).pg_hba[..] {
         [] => Vec::new(),
         lines => config
             .networks
             .around(lines, &options.user_of(&options.replication)),
+    };
+    if config.disables_tls(role) {
+        // An empty list would stand for an unknown file.
+        let is_void = |line: &&mut String| line.trim_start().starts_with("hostssl");
+        lines.iter_mut().filter(is_void).for_each(String::clear);
     }
+    lines
 }
 
 /// Of each inner list, one login must be admitted.

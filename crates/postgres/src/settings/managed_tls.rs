@@ -28,14 +28,16 @@ impl ManagedTls {
 impl ServerConfig {
     /// Do the user's parameters replace the issued certificate, or disable TLS, in any role?
     pub fn overrides_managed_tls(&self) -> bool {
+        let overrides =
+            |role| self.parameter(role, "ssl_cert_file").is_some() || self.disables_tls(role);
+        RoleClass::ALL.into_iter().any(overrides)
+    }
+
+    pub(crate) fn disables_tls(&self, role: RoleClass) -> bool {
         // PostgreSQL accepts unique prefixes of its Boolean values.
-        let is_off = |value: &str| {
+        self.parameter(role, "ssl").is_some_and(|value| {
             let value = value.to_lowercase();
             value.starts_with(['f', 'n', '0']) || value.starts_with("of")
-        };
-        RoleClass::ALL.into_iter().any(|role| {
-            self.parameter(role, "ssl_cert_file").is_some()
-                || self.parameter(role, "ssl").is_some_and(is_off)
         })
     }
 }
