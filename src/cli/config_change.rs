@@ -15,6 +15,8 @@ const PARAMETERS: &str = "postgresql.parameters";
 pub struct Setting {
     path: Vec<String>,
     value: Value,
+    /// Nothing follows the equals sign, as with an unset shell variable.
+    is_bare: bool,
 }
 
 impl Setting {
@@ -40,6 +42,7 @@ impl Setting {
         Ok(Self {
             path,
             value: yaml_text::read(key, value)?,
+            is_bare: value.trim().is_empty(),
         })
     }
 
@@ -50,10 +53,45 @@ impl Setting {
 
     /// Applies the assignment. Removing a key also removes parent maps that become empty.
     pub fn apply(&self, config: &mut Map<String, Value>) -> Result<()> {
+        if (self.is_bare || self.value == "") && has_entries(config, &self.path) {
+            let key = self.path.join(".");
+            bail!(
+                "{key}: an empty value removes no map or list",
+                hint = "to remove it, set {key}=null"
+            );
+        }
         set(config, &self.path, &self.value).map_err(|part| {
             part.reword(|part| format!("{}: {part} is not a map", self.path.join(".")))
         })
     }
+}
+
+fn has_entries(config: &Map<String, Value>, path: &[String]) -> bool {
+    let found = (path.split_first())
+        .and_then(|(first, rest)| rest.iter().try_fold(config.get(first)?, Value::get));
+    found.is_some_and(|it| it.is_object() || it.is_array())
+}
+
+/// Removes the keys with an empty value that would remove a map or a list of `config`, such as a
+/// heading whose entries are commented out. `bare_keys` are those without any value, and `path`
+/// leads to `change`. Returns the removed keys.
+pub fn drop_empty_headings(
+    config: &Map<String, Value>,
+    change: &mut Map<String, Value>,
+    bare_keys: &[Vec<String>],
+    path: &[String],
+) -> Vec<String> {
+    let mut dropped = Vec::new();
+    change.retain(|name, value| {
+        let path = [path, std::slice::from_ref(name)].concat();
+        if let Value::Object(inner) = value {
+            dropped.extend(drop_empty_headings(config, inner, bare_keys, &path));
+        }
+        let is_heading = (*value == "" || bare_keys.contains(&path)) && has_entries(config, &path);
+        dropped.extend(is_heading.then(|| path.join(".")));
+        !is_heading
+    });
+    dropped
 }
 
 /// On error, returns the path component that is not a map.

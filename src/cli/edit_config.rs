@@ -1,7 +1,7 @@
 //! `edit-config`: shows a diff, then updates the dynamic configuration. A concurrent change is
 //! never overwritten.
 
-use super::config_change::{Setting, apply, difference, merge};
+use super::config_change::{Setting, apply, difference, drop_empty_headings, merge};
 use super::console::{Outcome, Stop, Verdict};
 use super::session::{Session, deadline};
 use super::{config_history, editor, pager};
@@ -13,7 +13,9 @@ use pgherd_agent::wire;
 use pgherd_api_client::{Request, printable};
 use pgherd_dcs::Dcs;
 use pgherd_dynamic_config::history::History;
-use pgherd_dynamic_config::{DynamicConfig, network, new_errors, new_warnings, null_slot_warnings};
+use pgherd_dynamic_config::{
+    DynamicConfig, network, new_errors, new_ineffective, new_warnings, null_slot_warnings,
+};
 use pgherd_node_config::encoding::read_text;
 use pgherd_node_config::yaml_text;
 use pgherd_postgres::{dynamic_value, lockouts, validate_changed_parameters};
@@ -97,16 +99,27 @@ pub async fn edit_config(session: &Session<'_>, arguments: &EditConfigArguments)
         changed(session, arguments, config).await?
     } else {
         let edited = editor::edit(&session.variables, &scope, &old_text)?;
-        parse_map("the edited text", &edited)?
+        parse_map("the edited text", &edited)?.0
     };
     let new = Value::Object(new);
     if new == old {
         session.console.print("Not changed")?;
         return Ok(Verdict::Done);
     }
-    let mut warnings = validate(session, &scope, &cluster, &stored.text, &new.to_string())?;
+    // Scripts for `patronictl` rely on its tolerance, and a former version must always be restorable.
+    let is_strict = session.is_pgherd() && arguments.revert.is_none();
+    let versions = [stored.text.as_str(), &new.to_string()];
+    let mut warnings = validate(session, &scope, &cluster, versions, is_strict)?;
     if old["postgresql"] != new["postgresql"] {
-        warnings.extend(overridden(session, &cluster, [&old, &new]).await);
+        let ignored = overridden(session, &cluster, [&old, &new]).await;
+        // Clients that one member admits can connect after a failover.
+        if !arguments.deny.is_empty() && !ignored.is_empty() {
+            bail!(
+                "the network would not be denied",
+                source = &Error::join(&ignored)
+            );
+        }
+        warnings.extend(ignored);
     }
     if !arguments.quiet {
         let difference = difference(&old_text, &yaml_text::block(&new), session.console.palette);
@@ -152,14 +165,15 @@ async fn replace(dcs: &dyn Dcs, old: &str, text: String) -> Result<(), DcsError>
 }
 
 /// Rejects the errors that the change introduces, and returns the warnings that it introduces.
+/// With `is_strict`, a value that would not take effect is an error too.
 /// PostgreSQL parameters are validated only by a member's binaries, because another `postgres` on
 /// this host may be of a different version.
 fn validate(
     session: &Session<'_>,
     scope: &str,
     cluster: &Cluster,
-    before: &str,
-    after: &str,
+    [before, after]: [&str; 2],
+    is_strict: bool,
 ) -> Result<Vec<Error>, Stop> {
     let all_pgherd = cluster.all_members_run_pgherd();
     let binaries = session
@@ -169,6 +183,10 @@ fn validate(
     let mut errors = new_errors(before, after, all_pgherd);
     errors.extend(parameters.errors);
     errors.extend(lockouts(binaries.as_ref(), cluster, before, after));
+    if errors.is_empty() && is_strict {
+        let ignored = new_ineffective(before, after, all_pgherd).into_iter();
+        errors.extend(ignored.chain(parameters.ineffective));
+    }
     if !errors.is_empty() {
         bail!(
             "invalid configuration, not applied",
@@ -224,10 +242,16 @@ async fn changed(
     mut config: Map<String, Value>,
 ) -> Result<Map<String, Value>, Stop> {
     if let Some(file) = &arguments.replace {
-        config = read(session, file).await?;
+        config = read(session, file).await?.0;
     }
     if let Some(file) = &arguments.apply {
-        let change = read(session, file).await?;
+        let (mut change, bare_keys) = read(session, file).await?;
+        for key in drop_empty_headings(&config, &mut change, &bare_keys, &[]) {
+            session.console.warn(err!(
+                "{key} is unchanged, because its value is empty",
+                hint = "to remove it, write null"
+            ));
+        }
         null_slot_warnings(&config, &change)
             .iter()
             .try_for_each(|warning| session.console.print(warning))?;
@@ -257,7 +281,10 @@ async fn changed(
     Ok(config)
 }
 
-async fn read(session: &Session<'_>, file: &str) -> Result<Map<String, Value>, Stop> {
+/// A map, and the paths of its keys without a value.
+type Parsed = (Map<String, Value>, Vec<Vec<String>>);
+
+async fn read(session: &Session<'_>, file: &str) -> Result<Parsed, Stop> {
     let text = match file {
         "-" => session.console.rest_of_input().await?,
         file => read_text(Path::new(file)).with_context(|| format!("could not read {file}"))?,
@@ -265,9 +292,9 @@ async fn read(session: &Session<'_>, file: &str) -> Result<Map<String, Value>, S
     parse_map(if file == "-" { "standard input" } else { file }, &text)
 }
 
-fn parse_map(origin: &str, text: &str) -> Result<Map<String, Value>, Stop> {
-    match yaml_text::read(origin, text)? {
-        Value::Object(map) => Ok(map),
+fn parse_map(origin: &str, text: &str) -> Result<Parsed, Stop> {
+    match yaml_text::read_with_bare_keys(origin, text)? {
+        (Value::Object(map), bare_keys) => Ok((map, bare_keys)),
         _ => Err(err!("{origin}: the configuration must be a map").into()),
     }
 }

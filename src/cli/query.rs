@@ -141,9 +141,10 @@ pub async fn query(session: &Session<'_>, arguments: &QueryArguments) -> Outcome
         {
             session.console.error(cause);
         }
+        let layout = (arguments.delimiter.as_str(), session.is_pgherd());
         session
             .console
-            .write(&text(&result, arguments.format, &arguments.delimiter))?;
+            .write(&text(&result, arguments.format, layout))?;
         match (pause, result) {
             (Some(pause), _) => tokio::time::sleep(pause).await,
             (None, QueryResult::Failed { .. }) => return Ok(Verdict::Refused),
@@ -220,8 +221,8 @@ async fn has_role(connection: &ClientConnection, role: RoleFilter) -> Result<boo
     })
 }
 
-/// The output, with a line break at its end.
-fn text(result: &QueryResult, format: Format, delimiter: &str) -> String {
+/// The output, with a line break at its end. `patronictl` escapes nothing in the format `tsv`.
+fn text(result: &QueryResult, format: Format, (delimiter, escapes): (&str, bool)) -> String {
     let (headers, rows) = match result {
         QueryResult::Rows(table) => {
             let headers = table.columns.iter().map(|(name, _)| name.clone()).collect();
@@ -244,10 +245,14 @@ fn text(result: &QueryResult, format: Format, delimiter: &str) -> String {
         Format::Pretty => format!("{}\n", table(&headers, &rows)),
         Format::Tsv => {
             let is_note = !matches!(result, QueryResult::Rows(_));
-            let header = (!is_note).then(|| headers.join(delimiter));
-            let rows = rows
-                .iter()
-                .map(|row| row.iter().map(plain).collect::<Vec<_>>().join(delimiter));
+            let cell = |text: String| match escapes && !is_note {
+                true => escaped(&text, delimiter),
+                false => text,
+            };
+            let line =
+                |cells: Vec<String>| Vec::from_iter(cells.into_iter().map(cell)).join(delimiter);
+            let header = (!is_note).then(|| line(headers.clone()));
+            let rows = rows.iter().map(|row| line(row.iter().map(plain).collect()));
             header
                 .into_iter()
                 .chain(rows)
@@ -255,6 +260,17 @@ fn text(result: &QueryResult, format: Format, delimiter: &str) -> String {
                 .collect()
         }
     }
+}
+
+/// As in the text format of `COPY`, so that a value cannot add a column or a row.
+fn escaped(text: &str, delimiter: &str) -> String {
+    let escape = |c: char| match c {
+        '\t' | '\n' | '\r' | '\\' => c.escape_default().to_string(),
+        _ if c.is_ascii_control() => format!("\\x{:02x}", u32::from(c)),
+        _ if delimiter.starts_with(c) => format!("\\{c}"),
+        _ => c.to_string(),
+    };
+    text.chars().map(escape).collect()
 }
 
 /// A message in place of rows from the database: one row with the time and the text.
@@ -328,18 +344,18 @@ mod tests {
         ];
         let result = QueryResult::Rows(pgherd_sql_client::client::Table { columns, rows });
         assert_eq!(
-            text(&result, Format::Tsv, "\t"),
+            text(&result, Format::Tsv, ("\t", true)),
             "n\tok\tt\n7\tTrue\tx y\n12\tNone\t7\n"
         );
         assert_eq!(
-            text(&result, Format::Tsv, ";"),
+            text(&result, Format::Tsv, (";", true)),
             "n;ok;t\n7;True;x y\n12;None;7\n"
         );
         let json =
             "[{\"n\": 7, \"ok\": true, \"t\": \"x y\"}, {\"n\": 12, \"ok\": null, \"t\": \"7\"}]\n";
-        assert_eq!(text(&result, Format::Json, ""), json);
+        assert_eq!(text(&result, Format::Json, ("", true)), json);
         assert_eq!(
-            text(&result, Format::Yaml, ""),
+            text(&result, Format::Yaml, ("", true)),
             "- n: 7\n  ok: true\n  t: x y\n- n: 12\n  ok: null\n  t: '7'\n"
         );
         let floats = ["3", "0.1", "1e+21", "NaN"]
@@ -356,14 +372,14 @@ mod tests {
 | 12 | None | 7   |
 +----+------+-----+
 ";
-        assert_eq!(text(&result, Format::Pretty, ""), pretty);
+        assert_eq!(text(&result, Format::Pretty, ("", true)), pretty);
         let failed = text(
             &QueryResult::Failed {
                 row: "ERROR, SQLSTATE: 42P01".to_owned(),
                 cause: None,
             },
             Format::Tsv,
-            "\t",
+            ("\t", true),
         );
         assert!(
             failed.ends_with("\tERROR, SQLSTATE: 42P01\n") && failed.lines().count() == 1,

@@ -14,11 +14,17 @@ use std::time::Duration;
 pub(crate) struct Diagnostics {
     warnings: RefCell<Vec<Error>>,
     config_errors: RefCell<Vec<Error>>,
+    ineffective: RefCell<Vec<Error>>,
 }
 
 impl Diagnostics {
     pub fn warn(&self, message: Error) {
         self.warnings.borrow_mut().push(message);
+    }
+    /// Warns that a key is ignored, or has another value than the given one.
+    pub fn ineffective(&self, message: Error) {
+        self.ineffective.borrow_mut().push(message.clone());
+        self.warn(message);
     }
     /// Records an invalid value. `fallback` describes the fallback.
     pub fn config_error(&self, path: &str, message: Error, fallback: &str) {
@@ -29,10 +35,14 @@ impl Diagnostics {
         );
         self.config_errors.borrow_mut().push(message.context(path));
     }
-    pub fn end(self) -> (Vec<Error>, Vec<Error>) {
-        (self.warnings.into_inner(), self.config_errors.into_inner())
+    /// The warnings, the errors, and the warnings about ineffective keys.
+    pub fn end(self) -> [Vec<Error>; 3] {
+        [self.warnings, self.config_errors, self.ineffective].map(RefCell::into_inner)
     }
 }
+
+/// The maps below `postgresql` that are not replica creation methods, and not dynamic either.
+const LOCAL_SECTIONS: [&str; 4] = ["authentication", "bin_name", "default_parameters", "tls"];
 
 pub(crate) const KEPT: &str = "keeping the previous value";
 
@@ -74,6 +84,11 @@ impl<'a> Section<'a> {
     pub fn warn(&self, key: &str, message: impl Into<Error>) {
         self.diagnostics
             .warn(message.into().context(self.path.clone() + key));
+    }
+
+    pub fn ineffective(&self, key: &str, message: impl Into<Error>) {
+        self.diagnostics
+            .ineffective(message.into().context(self.path.clone() + key));
     }
 
     pub fn config_error(&self, key: &str, message: impl Into<Error>, fallback: &str) {
@@ -193,6 +208,7 @@ impl<'a> Section<'a> {
         let known = self.known.borrow();
         self.report_unknown_except(|key, value| {
             value.is_object()
+                && !LOCAL_SECTIONS.contains(&key)
                 && (value.get("command").is_some()
                     || listed.iter().any(|name| name == key)
                     || nearest(key, known.iter().map(String::as_str)).is_none())
@@ -203,7 +219,13 @@ impl<'a> Section<'a> {
         let known = self.known.borrow();
         for (key, value) in self.map {
             if !known.contains(key) && !is_exempt(key, value) {
-                self.warn(key, unknown_key(key, known.iter().map(String::as_str)));
+                let message = match self.path == "postgresql."
+                    && LOCAL_SECTIONS.contains(&key.as_str())
+                {
+                    true => "ignored; it belongs in each member's configuration file".to_owned(),
+                    false => unknown_key(key, known.iter().map(String::as_str)),
+                };
+                self.ineffective(key, message);
             }
         }
     }

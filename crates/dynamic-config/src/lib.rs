@@ -4,7 +4,8 @@
 //!
 //! An invalid value is reported, and its key keeps the previous value. Writers (the REST API and
 //! `edit-config`) reject new errors but tolerate existing ones, so that these do not block
-//! unrelated changes. The harmless values in `tolerated` cause only warnings.
+//! unrelated changes. The harmless values in `tolerated` cause only warnings, except in
+//! `pgherd edit-config`.
 //!
 //! - Sections and keys: `settings`, `timings`, `postgresql`, `networks`, `sockets`, `roles`,
 //!   `scripts`, `slots`, `standby_cluster` and `backup`.
@@ -108,6 +109,8 @@ pub struct Checked {
     pub warnings: Vec<Error>,
     /// Invalid values. Requests that would introduce them are rejected.
     pub config_errors: Vec<Error>,
+    /// The warnings about keys that are ignored or corrected.
+    pub ineffective: Vec<Error>,
 }
 
 /// The text is not a JSON object, so the previous configuration stays in use.
@@ -165,11 +168,12 @@ pub fn read(text: &str, before: &DynamicConfig, all_pgherd: bool) -> Result<Chec
     }
     document.report_unknown();
     timings::correct(&mut config.settings, all_pgherd, &diagnostics);
-    let (warnings, config_errors) = diagnostics.end();
+    let [warnings, config_errors, ineffective] = diagnostics.end();
     Ok(Checked {
         config,
         warnings,
         config_errors,
+        ineffective,
     })
 }
 
@@ -208,6 +212,14 @@ pub fn new_warnings(before: &str, text: &str, all_pgherd: bool) -> Vec<Error> {
     introduced(before, text, |text| {
         let checked = read(text, &DynamicConfig::default(), all_pgherd);
         checked.map(|checked| checked.warnings).unwrap_or_default()
+    })
+}
+
+/// Returns those of the new warnings that are about ignored or corrected keys.
+pub fn new_ineffective(before: &str, text: &str, all_pgherd: bool) -> Vec<Error> {
+    introduced(before, text, |text| {
+        let checked = read(text, &DynamicConfig::default(), all_pgherd);
+        checked.map(|it| it.ineffective).unwrap_or_default()
     })
 }
 

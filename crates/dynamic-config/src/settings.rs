@@ -3,7 +3,7 @@
 use crate::findings::Section;
 use crate::slots;
 use crate::standby_cluster::{StandbySection, remote_site};
-use crate::values::{flag, seconds, whole};
+use crate::values::{bytes, flag, seconds, whole};
 use pgherd_types::{CrossSite, RewindPolicy, Settings, SyncMode, SyncSettings, err};
 use serde_json::Value;
 use std::time::Duration;
@@ -16,7 +16,6 @@ pub(crate) fn read(
     standby_cluster: Option<&StandbySection>,
 ) -> Settings {
     let default = Settings::default();
-    let bytes = "a whole number of bytes";
     let settings = Settings {
         ttl: document.seconds(&["ttl"], default.ttl, before.ttl),
         loop_wait: document.seconds(&["loop_wait"], default.loop_wait, before.loop_wait),
@@ -29,8 +28,8 @@ pub(crate) fn read(
             &["maximum_lag_on_failover"],
             default.maximum_lag_on_failover,
             before.maximum_lag_on_failover,
+            "a number of bytes, or one with a unit such as 2MB",
             bytes,
-            whole,
         ),
         primary_start_timeout: primary_start_timeout(document, before),
         primary_stop_timeout: document.seconds(
@@ -210,8 +209,8 @@ fn sync(document: &Section<'_>, before: SyncSettings) -> SyncSettings {
         .as_i64()
         .or_else(|| value.as_str()?.trim().parse().ok())
     {
-        Some(bytes) if bytes <= 0 => Some(None),
-        _ => Some(Some(whole(value)?)),
+        Some(..=0) => Some(None),
+        _ => Some(Some(bytes(value)?)),
     };
     let (key, expected) = ("maximum_lag_on_syncnode", "a number of bytes");
     SyncSettings {

@@ -25,6 +25,13 @@ pub(crate) fn read(document: &Section<'_>, before: &SlotSettings) -> SlotSetting
         "true or false",
         |value| flag(value).map(Some),
     );
+    let guards = document.read(
+        &["manage_synchronized_standby_slots"],
+        None,
+        (before.consumers_wait == before.stops_consumers).then_some(before.consumers_wait),
+        "true or false",
+        |value| flag(value).map(Some),
+    );
     SlotSettings {
         permanent: permanent(document, &before.permanent),
         ignore: ignore(document, &before.ignore),
@@ -45,11 +52,8 @@ pub(crate) fn read(document: &Section<'_>, before: &SlotSettings) -> SlotSetting
         invalidates: document.flag("invalidate_lagging_slots", false, before.invalidates),
         adopts: adopts == Some(true),
         adopts_natively: adopts.is_none(),
-        consumers_wait: document.flag(
-            "manage_synchronized_standby_slots",
-            false,
-            before.consumers_wait,
-        ),
+        consumers_wait: guards == Some(true),
+        stops_consumers: guards != Some(false),
     }
 }
 
@@ -104,7 +108,7 @@ fn permanent(
                 "Invalid permanent replication slot name '{name}': Slot name may only contain lower case letters, numbers, and \
                  the underscore chars; the slot is not created"
             );
-            document.warn(key, message);
+            document.ineffective(key, message);
             continue;
         }
         match permanent_slot(value) {

@@ -43,7 +43,7 @@ pub(crate) fn correct(settings: &mut Settings, all_pgherd: bool, diagnostics: &D
     } else {
         settings.loop_wait = Duration::from_secs(ttl - 2 * retry);
     }
-    diagnostics.warn(err!(
+    diagnostics.ineffective(err!(
         "Violated the rule \"loop_wait + 2*retry_timeout <= ttl\", where ttl={ttl}: \
          loop_wait={loop_wait} and retry_timeout={retry} are used as loop_wait={} and \
          retry_timeout={}",
@@ -66,6 +66,6 @@ fn raise(key: &str, value: &mut Duration, min_s: u64, diagnostics: &Diagnostics)
             err!("must be more than 0 seconds"),
             &format!("using {min_s}"),
         ),
-        _ => diagnostics.warn(err!("{key}={given} is below the minimum, using {min_s}")),
+        _ => diagnostics.ineffective(err!("{key}={given} is below the minimum, using {min_s}")),
     }
 }

@@ -8,7 +8,7 @@
 use crate::findings::Diagnostics;
 use crate::roles::RoleClass;
 use crate::timings::{LOOP_WAIT_MIN, PATRONI_RETRY_TIMEOUT_MIN, PATRONI_TTL_MIN};
-use crate::values::{is_empty, is_set, seconds};
+use crate::values::{bytes, is_empty, is_set, seconds};
 use pgherd_types::err;
 use serde_json::{Map, Value};
 
@@ -20,7 +20,7 @@ pub(crate) fn correct(section: &mut Map<String, Value>, path: &str, diagnostics:
                 Value::Null => err!("invalid value, treated as unset"),
                 number => err!("invalid value, using {number}"),
             };
-            diagnostics.warn(warning.context(&full_key));
+            diagnostics.ineffective(warning.context(&full_key));
             *value = corrected;
         } else if let Value::Object(inner) = value {
             correct(inner, &format!("{full_key}."), diagnostics);
@@ -55,7 +55,7 @@ fn correction(path: &str, key: &str, value: &Value) -> Option<Value> {
         // With a negative limit, Patroni promotes no member automatically.
         ("", "maximum_lag_on_failover") if is_below(0.0) => None,
         ("", "maximum_lag_on_failover" | "maximum_lag_on_syncnode") => {
-            unset_if(number.is_none()).or_else(rounded)
+            unset_if(number.is_none() && bytes(value).is_none()).or_else(rounded)
         }
         ("", "max_timelines_history") => {
             unset_if(number.is_none() || is_below(0.0)).or_else(rounded)

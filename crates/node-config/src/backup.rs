@@ -33,7 +33,7 @@ pub fn read_source(section: Section, scope: &str) -> Result<Option<BackupSource>
         repository: repository(&section, scope)?,
         target: target(&section)?,
     };
-    section.finish();
+    section.finish_strictly()?;
     Ok(Some(source))
 }
 

@@ -74,8 +74,7 @@ pub fn read(section: Section, scope: &str) -> Result<Bootstrap, SettingsError> {
     Ok(bootstrap)
 }
 
-/// Reads the section that `method` names. Returns `None` for initdb, which is also used if the
-/// section has no command.
+/// Reads the section that `method` names. Returns `None` for initdb.
 fn method(section: &Section) -> Result<Option<BootstrapMethod>, SettingsError> {
     let Some(name) = section.text("method")?.filter(|name| name != "initdb") else {
         return Ok(None);
@@ -89,16 +88,15 @@ fn method(section: &Section) -> Result<Option<BootstrapMethod>, SettingsError> {
             return Err(section.error(&name, "must be a map that defines a bootstrap method"));
         }
     };
-    match &method {
-        None => section.warn(
-            "method",
-            format!("bootstrap.{name} has no command; using initdb"),
-        ),
-        Some(method) => {
-            command_words(&method.command).ok_or_else(|| section.error(&name, UNUSABLE_COMMAND))?;
-        }
-    }
-    Ok(method)
+    let method = method.ok_or_else(|| {
+        let cause = pgherd_types::err!(
+            "bootstrap.{name} has no command, so an empty database would be created instead",
+            hint = "define the method, or remove this key"
+        );
+        section.error("method", cause)
+    })?;
+    command_words(&method.command).ok_or_else(|| section.error(&name, UNUSABLE_COMMAND))?;
+    Ok(Some(method))
 }
 
 /// A custom method may have the same name.

@@ -104,7 +104,8 @@ fn parse_map(
 ) -> Result<Map<String, Value>, SettingsError> {
     let document = yaml::parse(name, text)
         .map_err(|it| SettingsError::at(it.place, it.message.context("not valid YAML")))?;
-    warnings.extend(document.warnings);
+    let used = |it: Error| it.reword(|text| format!("{text}; using the last value"));
+    warnings.extend(document.duplicates.into_iter().map(used));
     match document.root.kind {
         ValueKind::Table(entries) => Ok(without_paths(name, entries, warnings)),
         ValueKind::Nil => Err(SettingsError::at(

@@ -274,6 +274,17 @@ impl<'a> Section<'a> {
             }
         }
     }
+    /// Like [`Self::finish`], for a section in which an ignored key would change the data.
+    pub fn finish_strictly(self) -> Read<()> {
+        let known = self.known.borrow();
+        let mut keys = self.map.into_iter().flatten().map(|(key, _)| key);
+        let Some(key) = keys.find(|key| !known.contains(*key)) else {
+            return Ok(());
+        };
+        let meant = pgherd_dynamic_config::nearest(key, known.iter().map(String::as_str));
+        let hint = meant.map(|it| format!("did you mean {it}?"));
+        Err(self.error(key, Error::from("unknown key").with_hints(hint)))
+    }
     /// Warns about all keys that were not read.
     pub fn finish(self) {
         let known = self.known.borrow();

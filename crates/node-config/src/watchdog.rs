@@ -39,13 +39,7 @@ fn mode(section: &Section) -> Result<WatchdogMode, SettingsError> {
         "off" | "disable" | "disabled" | "false" => WatchdogMode::Off,
         "auto" | "automatic" => WatchdogMode::Automatic,
         "require" | "required" => WatchdogMode::Required,
-        _ => {
-            section.warn(
-                "mode",
-                "must be off, automatic or required; the watchdog is disabled",
-            );
-            WatchdogMode::Off
-        }
+        _ => return Err(section.error("mode", "must be off, automatic or required")),
     })
 }
 

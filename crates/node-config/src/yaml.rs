@@ -4,9 +4,8 @@
 use super::scalar;
 use crate::error::SettingsError;
 use config::{Map, Value, ValueKind};
-use pgherd_types::{Error, Result, bail};
+use pgherd_types::{Error, Result, bail, err};
 use std::collections::HashMap;
-use std::fmt::Write as _;
 use yaml_rust2::parser::{Event, Parser, Tag};
 use yaml_rust2::scanner::{Marker, ScanError, TScalarStyle};
 
@@ -18,8 +17,10 @@ const DEPTH_MAX: usize = 64;
 pub struct Document {
     /// `Nil` for an empty text.
     pub root: Value,
-    /// Warnings about repeated keys.
-    pub warnings: Vec<Error>,
+    /// A message for each repeated key. The tree has its last value.
+    pub duplicates: Vec<Error>,
+    /// The paths of the keys that have no value at all, as opposed to an explicit null.
+    pub bare_keys: Vec<Vec<String>>,
 }
 
 /// Parses `text`. `origin` is the file name for errors and values. Errors also name the line.
@@ -31,7 +32,8 @@ pub fn parse(origin: &str, text: &str) -> Result<Document, SettingsError> {
         anchors: HashMap::new(),
         root: None,
         values: 0,
-        warnings: vec![],
+        duplicates: Vec::new(),
+        bare_keys: Vec::new(),
     };
     let mut documents = 0;
     loop {
@@ -57,7 +59,8 @@ pub fn parse(origin: &str, text: &str) -> Result<Document, SettingsError> {
         root: loader
             .root
             .unwrap_or_else(|| Value::new(None, ValueKind::Nil)),
-        warnings: loader.warnings,
+        duplicates: loader.duplicates,
+        bare_keys: loader.bare_keys,
     })
 }
 
@@ -103,7 +106,8 @@ struct Loader<'a> {
     anchors: HashMap<usize, (Value, usize)>,
     root: Option<Value>,
     values: usize,
-    warnings: Vec<Error>,
+    duplicates: Vec<Error>,
+    bare_keys: Vec<Vec<String>>,
 }
 
 impl Loader<'_> {
@@ -174,6 +178,9 @@ impl Loader<'_> {
             }
             return Ok(());
         }
+        if plain && text.is_empty() {
+            self.bare_keys.extend(self.path());
+        }
         let kind = match short_tag(tag)? {
             None if plain => scalar::resolve(&text),
             None | Some("str") => ValueKind::String(text),
@@ -182,6 +189,18 @@ impl Loader<'_> {
         };
         let value = self.value(kind, mark.line());
         self.place(value, 1, anchor, mark)
+    }
+
+    /// The keys that lead to the next value, unless it is in a list.
+    fn path(&self) -> Option<Vec<String>> {
+        let name = |open: &Open| match open {
+            Open::Map {
+                key: Some(Key::Named(name)),
+                ..
+            } => Some(name.clone()),
+            _ => None,
+        };
+        self.open.iter().map(name).collect()
     }
 
     fn value(&self, kind: ValueKind, line: usize) -> Value {
@@ -241,15 +260,9 @@ impl Loader<'_> {
                 Some(Key::Named(name)) => {
                     let explicit = entries.contains_key(&name) && !merged.contains(&name);
                     if explicit {
-                        let mut text = String::new();
-                        let _ = write!(
-                            text,
-                            "{}:{}: the key {name} appears twice; ",
-                            self.origin,
-                            mark.line()
-                        );
-                        text.push_str("using the last value");
-                        self.warnings.push(text.into());
+                        let (origin, line) = (self.origin, mark.line());
+                        (self.duplicates)
+                            .push(err!("{origin}:{line}: the key {name} appears twice"));
                     }
                     merged.retain(|m| *m != name);
                     entries.insert(name, value);
@@ -309,6 +322,7 @@ fn known_tag(tag: Option<&Tag>, expected: &str) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fmt::Write as _;
 
     fn json(text: &str) -> String {
         let root = parse("f.yml", text).unwrap().root;
@@ -362,8 +376,8 @@ mod tests {
             assert!(error.to_string().contains(part), "{text:?}: {error}");
         }
         assert_eq!(
-            parse("f", "a: 1\na: 2").unwrap().warnings,
-            ["f:2: the key a appears twice; using the last value".into()]
+            parse("f", "a: 1\na: 2").unwrap().duplicates,
+            ["f:2: the key a appears twice".into()]
         );
     }
 

@@ -6,13 +6,25 @@ use crate::{invisible, scalar, yaml};
 use pgherd_types::{Result, err};
 use serde_json::{Map, Value};
 
-/// Parses YAML. The error names the line.
+/// Parses YAML without repeated keys. The error names the line.
 pub fn read(origin: &str, text: &str) -> Result<Value> {
+    read_with_bare_keys(origin, text).map(|(value, _)| value)
+}
+
+/// Also returns the paths of the keys that are null because nothing follows them.
+pub fn read_with_bare_keys(origin: &str, text: &str) -> Result<(Value, Vec<Vec<String>>)> {
     if let Some(found) = invisible::find(text).find(|found| !found.within_text) {
         return Err(found.message(origin).into());
     }
-    let root = yaml::parse(origin, text)?.root;
-    root.try_deserialize().map_err(|e| err!("{origin}: {e}"))
+    let document = yaml::parse(origin, text)?;
+    if let Some(duplicate) = document.duplicates.into_iter().next() {
+        return Err(duplicate.with_hint("merge the two entries"));
+    }
+    let value = document.root.try_deserialize();
+    Ok((
+        value.map_err(|e| err!("{origin}: {e}"))?,
+        document.bare_keys,
+    ))
 }
 
 /// A whole document with a line break at its end.

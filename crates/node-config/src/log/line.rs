@@ -115,11 +115,11 @@ impl LineFormat {
     }
 
     /// Always returns one line. Line breaks inside a message, such as an error of PostgreSQL,
-    /// become `\n`.
+    /// become `\n`, and other control characters are escaped too.
     pub fn line(&self, now: &ZonedDateTime, record: &Record) -> String {
         let value = |field: Field| field.value(record, now, self.date_format.as_deref());
         match &self.layout {
-            Layout::Plain(parts) => plain(parts, value).replace('\n', "\\n") + "\n",
+            Layout::Plain(parts) => one_line(&plain(parts, value)) + "\n",
             Layout::Json { fields, constants } => {
                 let fields = fields
                     .iter()
@@ -184,6 +184,17 @@ fn field(text: &str) -> Result<(Part, &str)> {
 
 /// A larger width is probably a typing error.
 const WIDTH_MAX: usize = 200;
+
+fn one_line(text: &str) -> String {
+    let mut line = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c.is_control() && c != '\t' {
+            true => line.extend(c.escape_default()),
+            false => line.push(c),
+        }
+    }
+    line
+}
 
 #[cfg(test)]
 mod tests {

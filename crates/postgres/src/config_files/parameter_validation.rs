@@ -40,6 +40,8 @@ const RECOVERY_CONF: &str = "recovery_conf";
 pub struct ParameterReport {
     pub errors: Vec<Error>,
     pub warnings: Vec<Error>,
+    /// The warnings about values that PostgreSQL would not use.
+    pub ineffective: Vec<Error>,
     /// Why `postgres` could not validate the parameters, if it could not.
     pub not_validated: Option<String>,
 }
@@ -94,6 +96,9 @@ pub fn validate_changed_parameters(
             Some(text) if default_suffices(&parameter.name, &parameter.value) => {
                 let warning = err!("must be {text}; using the default");
                 report.warnings.push(parameter.message(&warning));
+                let is_set = !parameter.value.is_empty();
+                (report.ineffective)
+                    .extend(is_set.then(|| parameter.message(&err!("must be {text}"))));
             }
             Some(text) => report
                 .errors
@@ -167,6 +172,7 @@ fn validate(options: &PostgresOptions, parameters: &[Parameter], report: &mut Pa
     };
     let result = validator.validate(parameters);
     let unknown = validator.unknown_name_warnings();
+    report.ineffective.extend(unknown.clone());
     report.warnings.extend(unknown);
     report.not_validated = result.err().map(|error| error.to_string());
 }
