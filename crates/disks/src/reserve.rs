@@ -3,9 +3,9 @@
 
 use crate::{free_bytes, place};
 use pgherd_types::DiskUse;
-use rustix::fs::{FallocateFlags, fallocate};
-use std::fs::{self, OpenOptions};
-use std::io;
+use rustix::fs::{FallocateFlags, FsWord, fallocate, fstatfs};
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -17,6 +17,10 @@ const NEEDED_BYTES: u64 = 32 << 20;
 /// released reserve from being taken back at once.
 const CREATED_AT: std::ops::Range<u64> = 3..16;
 const REMOVED_AT: u64 = 32;
+/// There, `fallocate` reserves nothing, and zeros are compressed.
+const ZFS_SUPER_MAGIC: FsWord = 0x2fc1_2fc1;
+/// A longer write could be taken for a stall of the disk.
+const FILL_STEP_BYTES: u64 = 8 << 20;
 
 /// Creates or removes the file, depending on the free space.
 pub(crate) fn maintain(file: &Path, free_bytes: u64, total_bytes: u64) -> io::Result<()> {
@@ -27,12 +31,21 @@ pub(crate) fn maintain(file: &Path, free_bytes: u64, total_bytes: u64) -> io::Re
         Ok(found) if found.len() >= bytes => Ok(()),
         _ if CREATED_AT.contains(&multiple) => {
             let mut options = OpenOptions::new();
-            options.write(true).create(true).truncate(false).mode(0o600);
-            let file = options.open(file)?;
-            Ok(fallocate(&file, FallocateFlags::empty(), 0, bytes)?)
+            let mut file = options.append(true).create(true).mode(0o600).open(file)?;
+            match fstatfs(&file)?.f_type {
+                ZFS_SUPER_MAGIC => fill(&mut file, bytes),
+                _ => Ok(fallocate(&file, FallocateFlags::empty(), 0, bytes)?),
+            }
         }
         _ => Ok(()),
     }
+}
+
+/// Appends random data, up to one step closer to this size.
+fn fill(file: &mut File, bytes: u64) -> io::Result<()> {
+    let missing = bytes.saturating_sub(file.metadata()?.len());
+    let mut random = File::open("/dev/urandom")?.take(missing.min(FILL_STEP_BYTES));
+    io::copy(&mut random, file).map(drop)
 }
 
 /// Whether the file system of this path is too full for a start or a promotion.
@@ -52,6 +65,16 @@ pub fn release(data_dir: &Path, state_dir: &Path) -> Vec<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_is_filled_in_steps() {
+        let mut file = tempfile::tempfile().unwrap();
+        let sizes = [(); 3].map(|()| {
+            fill(&mut file, FILL_STEP_BYTES + 5).unwrap();
+            file.metadata().unwrap().len() - FILL_STEP_BYTES
+        });
+        assert_eq!(sizes, [0, 5, 5]);
+    }
 
     #[test]
     fn the_reserve_exists_only_while_space_is_low() {

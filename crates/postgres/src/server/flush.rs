@@ -3,8 +3,9 @@
 //! but also waits for what other processes have written there.
 //!
 //! This needs Linux 5.8: older kernels do not report write errors (PostgreSQL manual,
-//! `recovery_init_sync_method`).
+//! `recovery_init_sync_method`). Where `syncfs` is not sufficient, each file is flushed.
 
+use crate::data_dir::tree::Tree;
 use crate::process::error::{Outcome, Tried};
 use crate::settings::paths::mounts_within;
 use rustix::fs::{FsWord, statfs, syncfs};
@@ -12,7 +13,6 @@ use rustix::system::uname;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// With this option initdb, pg_basebackup and pg_rewind do not flush their files.
@@ -24,6 +24,8 @@ pub const INIT_SYNC: &str = "recovery_init_sync_method";
 pub(crate) const INIT_SYNC_SINCE: u32 = 14;
 /// The kernel does not pass `syncfs` on to the daemon of such a file system.
 const FUSE_SUPER_MAGIC: FsWord = 0x6573_5546;
+/// `syncfs` can succeed on a suspended pool, without writing anything.
+const ZFS_SUPER_MAGIC: FsWord = 0x2fc1_2fc1;
 
 /// Given these options, does pgherd flush the files instead of the tool?
 pub(crate) fn is_done_by_pgherd(options: &[(String, Option<String>)]) -> bool {
@@ -53,7 +55,8 @@ pub(crate) fn is_syncfs_sufficient(directory: &Path) -> bool {
         return false;
     };
     kernel_reports_errors()
-        && statfs(&directory).is_ok_and(|volume| volume.f_type != FUSE_SUPER_MAGIC)
+        && statfs(&directory)
+            .is_ok_and(|volume| ![FUSE_SUPER_MAGIC, ZFS_SUPER_MAGIC].contains(&volume.f_type))
         && mounts_within(&directory)
             .iter()
             .all(|mount| *mount == directory)
@@ -64,11 +67,11 @@ pub fn data(directory: &Path) -> Outcome<()> {
     FileSystems::of(directory)?.flush()
 }
 
-/// An open directory on each file system of a data directory, by device. `syncfs` reports every
+/// The open data directory, WAL directory and tablespaces, by path. `syncfs` reports every
 /// write error since the directory was opened, but an earlier one only if no other process has
 /// received it. On a shared file system, open them before the files are written.
 #[derive(Default)]
-pub(crate) struct FileSystems(BTreeMap<u64, (PathBuf, File)>);
+pub(crate) struct FileSystems(BTreeMap<PathBuf, File>);
 
 impl FileSystems {
     pub fn of(directory: &Path) -> Outcome<Self> {
@@ -80,21 +83,34 @@ impl FileSystems {
         let places = places(directory)
             .tried(|| format!("list the tablespaces of {}", directory.display()))?;
         for place in places {
-            let (device, file) = File::open(&place)
-                .and_then(|file| Ok((file.metadata()?.dev(), file)))
-                .tried(|| format!("open {}", place.display()))?;
-            self.0.entry(device).or_insert((place, file));
+            let file = File::open(&place).tried(|| format!("open {}", place.display()))?;
+            self.0.entry(place).or_insert(file);
         }
         Ok(self)
     }
 
+    /// A second `syncfs` of the same file system has nothing to write.
     pub fn flush(self) -> Outcome<()> {
-        self.0.into_values().try_for_each(|(place, file)| {
-            syncfs(file)
-                .map_err(io::Error::from)
-                .tried(|| format!("flush the file system of {}", place.display()))
-        })
+        self.0
+            .into_iter()
+            .try_for_each(|(place, file)| match is_syncfs_sufficient(&place) {
+                true => syncfs(file)
+                    .map_err(io::Error::from)
+                    .tried(|| format!("flush the file system of {}", place.display())),
+                false => flush_each_file(&place),
+            })
     }
+}
+
+fn flush_each_file(directory: &Path) -> Outcome<()> {
+    let Tree { directories, files } = Tree::read(directory, |_| true)?;
+    let files = files.into_iter().filter(|(_, kind)| kind.is_file());
+    let all = files.map(|(path, _)| path).chain(directories);
+    all.chain([PathBuf::new()]).try_for_each(|path| {
+        let path = directory.join(path);
+        let flushed = File::open(&path).and_then(|file| file.sync_all());
+        flushed.tried(|| format!("flush {}", path.display()))
+    })
 }
 
 fn places(directory: &Path) -> io::Result<Vec<PathBuf>> {
@@ -128,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn every_file_system_is_flushed_once_and_a_missing_directory_is_an_error() {
+    fn every_tablespace_is_flushed_and_a_missing_directory_is_an_error() {
         let temporary = tempfile::tempdir().unwrap();
         let directory = temporary.path();
         fs::create_dir_all(directory.join("pg_wal")).unwrap();
@@ -139,10 +155,13 @@ mod tests {
         let cause = data(directory).unwrap_err().to_string();
         assert!(cause.contains("pg_tblspc/1"), "{cause}");
         fs::remove_file(directory.join("pg_tblspc/1")).unwrap();
-        std::os::unix::fs::symlink("/proc", directory.join("pg_tblspc/2")).unwrap();
         data(directory).unwrap();
-        let file_systems = FileSystems::of(directory).unwrap().with(directory).unwrap();
-        assert_eq!(file_systems.0.len(), 2, "the tablespace has its own");
+        fs::write(directory.join("pg_wal/segment"), "").unwrap();
+        flush_each_file(directory).unwrap();
+        // These files cannot be flushed.
+        std::os::unix::fs::symlink("/proc/sys/kernel/random", directory.join("pg_tblspc/2"))
+            .unwrap();
+        assert!(flush_each_file(&directory.join("pg_tblspc/2")).is_err());
     }
 
     #[test]
