@@ -23,7 +23,8 @@ const LP_NORMAL: u32 = 1;
 const INFOMASK_OFFSET: usize = 20;
 /// `HEAP_XMAX_LOCK_ONLY` and `HEAP_XMAX_INVALID`.
 const NOT_DELETED: u16 = 0x0080 | 0x0800;
-/// The visibility map has two bits for each page, of which the lower one means all-visible.
+/// The visibility map has two bits for each page, of which the lower one means all-visible and the
+/// upper one all-frozen.
 const PAGES_PER_MAP_BYTE: u64 = 4;
 
 /// A table of the access method `heap`.
@@ -34,6 +35,8 @@ pub(crate) struct Heap {
     /// The size at the last vacuum or analysis.
     pub known_pages: u64,
     pub known_rows: u64,
+    /// From PostgreSQL 19 on, a query can mark a page all-visible. It freezes none.
+    pub queries_mark_pages: bool,
 }
 
 impl Heap {
@@ -46,13 +49,15 @@ impl Heap {
         let threshold = CHANGED_ROWS_MIN + self.known_rows * CHANGED_PERCENT_MIN / 100;
         let (mut page, mut changed) = (vec![0; self.page_bytes as usize], 0);
         for number in (0..pages).step_by(stride as usize) {
-            if (map.as_ref()).is_some_and(|map| self.is_all_visible(map, number)) {
+            // `COPY FREEZE` marks new pages too.
+            let is_new = number >= self.known_pages;
+            if !is_new && (map.as_ref()).is_some_and(|map| self.is_vacuumed(map, number)) {
                 continue;
             }
             let per_segment = segments[0].max(1);
             let offset = number % per_segment * self.page_bytes;
             File::open(self.segment(number / per_segment))?.read_exact_at(&mut page, offset)?;
-            changed += stride * count_changed_rows(&page, number >= self.known_pages);
+            changed += stride * count_changed_rows(&page, is_new);
             if changed >= threshold {
                 return Ok(true);
             }
@@ -82,13 +87,14 @@ impl Heap {
     }
 
     /// The map may end before the table does.
-    fn is_all_visible(&self, map: &File, page: u64) -> bool {
+    fn is_vacuumed(&self, map: &File, page: u64) -> bool {
         let (index, usable) = (
             page / PAGES_PER_MAP_BYTE,
             self.page_bytes - PAGE_HEADER_BYTES,
         );
         let offset = index / usable * self.page_bytes + PAGE_HEADER_BYTES + index % usable;
-        let (mut byte, bit) = ([0], 1 << (page % PAGES_PER_MAP_BYTE * 2));
+        let shift = page % PAGES_PER_MAP_BYTE * 2 + u64::from(self.queries_mark_pages);
+        let (mut byte, bit) = ([0], 1 << shift);
         map.read_exact_at(&mut byte, offset).is_ok() && byte[0] & bit != 0
     }
 }
@@ -138,11 +144,12 @@ mod tests {
     #[test]
     fn changes_are_found_in_later_segments_unless_the_map_shows_them_as_vacuumed() {
         let dir = tempfile::tempdir().unwrap();
-        let heap = Heap {
+        let mut heap = Heap {
             path: dir.path().join("16384"),
             page_bytes: PAGE_BYTES as u64,
             known_pages: 4100,
             known_rows: 100_000,
+            queries_mark_pages: false,
         };
         assert!(!heap.has_changed().unwrap(), "the table has been dropped");
         std::fs::write(heap.segment(0), vec![0; 4000 * PAGE_BYTES]).unwrap();
@@ -151,6 +158,10 @@ mod tests {
         std::fs::write(heap.file("_vm"), [0x55; PAGE_BYTES]).unwrap();
         assert!(heap.has_changed().unwrap());
         std::fs::write(heap.file("_vm"), [0x55; 2 * PAGE_BYTES]).unwrap();
+        assert!(!heap.has_changed().unwrap());
+        heap.queries_mark_pages = true;
+        assert!(heap.has_changed().unwrap(), "the pages are not frozen");
+        std::fs::write(heap.file("_vm"), [0xff; 2 * PAGE_BYTES]).unwrap();
         assert!(!heap.has_changed().unwrap());
     }
 

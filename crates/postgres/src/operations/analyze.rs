@@ -43,7 +43,8 @@ const CANDIDATES: &str = "SELECT oid::regclass AS name, greatest(reltuples, 0)::
         CASE WHEN relam = 2 THEN pg_relation_filepath(oid) END AS path, \
         CASE WHEN relpages > 100 AND (SELECT 1 FROM pg_statistic WHERE starelid = oid LIMIT 1) IS NULL \
             THEN 0 ELSE relpages END AS pages, \
-        current_setting('block_size') AS page_bytes \
+        current_setting('block_size') AS page_bytes, \
+        current_setting('server_version_num')::int >= 190000 AS queries_mark_pages \
     FROM pg_class \
     WHERE relkind IN ('r', 'm') AND relpersistence = 'p' AND oid <> 'pg_statistic'::regclass \
     AND (relpages > 0 OR (pg_stat_file(pg_relation_filepath(oid), true)).size > 0) \
@@ -162,6 +163,7 @@ fn has_changed(candidate: &SimpleQueryRow, data_dir: Option<&Path>) -> Option<bo
         page_bytes: candidate.get("page_bytes")?.parse().ok()?,
         known_pages: candidate.get("pages")?.parse().ok()?,
         known_rows: candidate.get("rows")?.parse().ok()?,
+        queries_mark_pages: candidate.get("queries_mark_pages")? == "t",
     };
     heap.has_changed().ok()
 }

@@ -99,3 +99,33 @@ async fn a_changed_table_is_analyzed_although_the_checkpoint_stalls() {
     let rows = "SELECT reltuples FROM pg_class WHERE relname = 'changed'";
     assert_eq!(b.sql(rows).await.unwrap(), ["400"]);
 }
+
+/// `COPY FREEZE` marks the pages on every version, and a query does from PostgreSQL 19 on.
+#[tokio::test]
+async fn a_table_is_analyzed_although_its_changed_pages_are_all_visible() {
+    let dir = TestDir::new();
+    let a = primary(&dir, "a1").await;
+    for statement in [
+        "CREATE TABLE grown AS SELECT generate_series(1, 900) AS id",
+        "VACUUM ANALYZE grown",
+        "INSERT INTO grown SELECT generate_series(1, 9000)",
+        "SELECT count(*) FROM grown",
+        "CREATE TABLE loaded (id int); COPY loaded FROM PROGRAM 'seq 9000' (FREEZE)",
+    ] {
+        a.sql(statement).await.unwrap();
+    }
+    let mut options = options("b1", dir.path());
+    for (name, value) in [("autovacuum", "on"), ("autovacuum_naptime", "1d")] {
+        options.parameters.insert(name.to_owned(), value.to_owned());
+    }
+    let b = standby_with(options, &a).await;
+    running(&b).await;
+    assert_eq!(b.sql("SELECT pg_promote()").await.unwrap(), ["t"]);
+    b.sql("CHECKPOINT").await.unwrap();
+
+    analyze_changed_tables(&b.server, PATIENCE).await.unwrap();
+
+    let rows =
+        "SELECT reltuples FROM pg_class WHERE relname IN ('grown', 'loaded') ORDER BY relname";
+    assert_eq!(b.sql(rows).await.unwrap(), ["9900", "9000"]);
+}
