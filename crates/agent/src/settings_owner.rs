@@ -8,7 +8,7 @@ pub mod restart_keys;
 
 use crate::conditions::ROTATION_UNFINISHED;
 use crate::expiries::{self, Expiries};
-use crate::stand_in_link::StandInSettings;
+use crate::stand_in_link::{REFRESH_INTERVAL, StandInSettings};
 use crate::tls::{self, Certificates};
 use crate::{logging, options};
 use actix::prelude::*;
@@ -418,6 +418,7 @@ impl Actor for SettingsOwner {
         self.expiries.set(REST_CLIENT, client);
         self.note_dcs_expiries(self.current.dcs.clone(), ctx);
         ctx.run_interval(expiries::CHECK_INTERVAL, |owner, _| owner.expiries.report());
+        ctx.run_interval(REFRESH_INTERVAL, |owner, _| owner.stand_in.refresh());
         ctx.run_interval(Issuer::RENEWAL_INTERVAL, Self::renew_certificates);
         ctx.run_interval(POSTGRES_RENEWAL_INTERVAL, Self::renew_postgres_certificate);
         ctx.run_interval(
@@ -433,6 +434,8 @@ impl Handler<ReloadRequested> for SettingsOwner {
         let source = self.source.clone();
         let load = move || {
             let loaded = source.load()?;
+            pgherd_node_config::exposure::require_own_passwords(&loaded.settings)
+                .map_err(Rejection::of("a password"))?;
             let certificates =
                 Certificates::read(&loaded.settings).map_err(Rejection::of(CERTIFICATES))?;
             let backend = loaded.settings.dcs.backend();

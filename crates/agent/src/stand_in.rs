@@ -3,6 +3,10 @@
 //! until the fence deadline (`crates/guard/src/stand_in.rs`).
 
 use actix::Actor;
+use futures_util::StreamExt;
+use futures_util::future::{OptionFuture, ready};
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use pgherd_api::headers::{AllHeaders, ExtraHeaders, ServerTokens};
 use pgherd_clock::{boottime, left_until, sleep_until};
 use pgherd_guard::StandIn;
@@ -10,19 +14,22 @@ use pgherd_postgres::server_responds;
 use pgherd_postmaster::{PidFileStatus, Postmaster, find_postmaster};
 use pgherd_process::PidFd;
 use pgherd_tls::ServerMaterial;
-use pgherd_types::{Error, Result};
+use pgherd_types::{Error, Instant, Result};
 use pgherd_web::{ApiOptions, ApiServer, ListenerTls, StandInState, StopServing};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(2);
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// Less than the time after which the standbys suspect an unresponsive leader.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The default of `early_failover_timeout`.
+const CONTACT_TIMEOUT: Duration = Duration::from_millis(1500);
 const CONNECTIONS_MAX: usize = 256;
 
 /// Written by the agent. The guard, and with it the stand-in, may be of another release, so fields
@@ -37,6 +44,45 @@ pub struct Config {
     pub tags: Vec<(String, String)>,
     pub http_headers: Vec<(String, String)>,
     pub https_headers: Vec<(String, String)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub voters: Option<Voters>,
+}
+
+/// The standbys that can replace this primary before its lease expires. They do so only if they cannot
+/// reach it for longer than [`CONTACT_TIMEOUT`].
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Voters {
+    /// The hosts and ports of their PostgreSQL servers.
+    pub addresses: Vec<(String, u16)>,
+    /// Without this many of them, the others cannot elect a successor.
+    pub needed: usize,
+}
+
+impl Voters {
+    async fn are_reachable(&self) -> bool {
+        let connect =
+            async |(host, port): &(String, u16)| TcpStream::connect((host.as_str(), *port)).await;
+        let attempts = FuturesUnordered::from_iter(self.addresses.iter().map(connect));
+        let connected = attempts.filter(|it| ready(it.is_ok()));
+        connected.take(self.needed).count().await == self.needed
+    }
+
+    /// Returns once this primary may have been replaced. Until then, extends `valid_until`.
+    async fn watch(&self, data_dir: &Path, valid_until: &Mutex<Instant>) {
+        loop {
+            let (began_at, deadline) = (boottime(), *valid_until.lock());
+            let probe = async { self.are_reachable().await && server_responds(data_dir).await };
+            let has_contact = timeout(left_until(deadline), probe).await == Ok(true);
+            // The host may have been suspended.
+            if boottime() >= deadline {
+                return;
+            }
+            if has_contact {
+                *valid_until.lock() = began_at + CONTACT_TIMEOUT;
+            }
+            sleep(PROBE_INTERVAL).await;
+        }
+    }
 }
 
 impl Config {
@@ -77,13 +123,23 @@ async fn serve(stand_in: &StandIn, config: &[u8], log: &dyn Fn(&str)) -> Result<
     let Some(process) = postmaster.and_then(|it| PidFd::of(it.pid, it.start_ticks)) else {
         return Ok("PostgreSQL is not running as a primary");
     };
+    let valid_until = Arc::new(Mutex::new(match config.voters {
+        Some(_) => boottime() + CONTACT_TIMEOUT,
+        None => until,
+    }));
+    let limit = valid_until.clone();
     let state = StandInState {
         tags: config.tags,
         is_primary: Arc::new(move || {
-            running_primary(&data_dir) == postmaster && boottime() < until
+            running_primary(&data_dir) == postmaster && boottime() < until.min(*limit.lock())
         }),
     };
+    let watch = config
+        .voters
+        .as_ref()
+        .map(|it| it.watch(&stand_in.data_dir, &valid_until));
     tokio::select! {
+        Some(()) = OptionFuture::from(watch) => Ok("the standbys may have replaced this primary"),
         () = sleep_until(until) => Ok("the deadline has passed"),
         _ = process.exited() => Ok("the postmaster has exited"),
         error = listen_while_responsive(stand_in, &options, &state, log) => Err(Error::from(error)),

@@ -252,7 +252,12 @@ async fn serve(
     let api = options::api(&settings.restapi, certificates.listener());
     let bind = || ApiServer::bind(&api, status.clone(), feed.clone(), shared_requests.clone());
     let api = stand_in_link::take_port_over(&parts.inherited, bind).await?;
-    let stand_in = StandInSettings::new(parts.inherited.fence.clone(), &settings, &certificates);
+    let stand_in = StandInSettings::new(
+        parts.inherited.fence.clone(),
+        status.clone(),
+        &settings,
+        &certificates,
+    );
     let adopts_primary = parts.inherited.fence.is_armed() && dcs_responds;
     if reaper::is_needed() {
         task::spawn(reaper::run());

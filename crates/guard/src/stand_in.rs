@@ -12,10 +12,8 @@
 //! An older pgherd takes the stand-in for an agent with an invalid status, which can delay an
 //! election until the stand-in exits but cannot cause one.
 //!
-//! The stand-in does not read the DCS. If the primary is also partitioned from its standbys and is
-//! replaced by an early failover, a load balancer that still reaches it routes clients to both
-//! servers until the fence deadline. The old primary then serves stale reads and cannot acknowledge
-//! synchronous commits.
+//! The stand-in does not read the DCS. It exits as soon as an early failover is possible: when it has
+//! lost contact with PostgreSQL or with the synchronous standbys.
 
 use crate::log_file::Log;
 use crate::message::StandInOrder;
