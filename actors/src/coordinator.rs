@@ -19,6 +19,7 @@ mod lasting_requests;
 mod lock;
 mod pooler_log;
 mod publish;
+mod read_log;
 mod reason_log;
 mod requests;
 mod shared_addresses;

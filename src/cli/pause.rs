@@ -64,7 +64,8 @@ async fn toggle(session: &Session<'_>, arguments: &PauseArguments, pause: bool) 
     if arguments.wait {
         session.console.set_unfinished(err!(
             "cluster management is {done}, which the members are still applying",
-            hint = "see pgherd list {scope}"
+            hint = "see pgherd list {}",
+            pgherd_types::shell_word(&scope)
         ));
         let late = late_members(session, &scope, &cluster, pause).await?;
         if !late.is_empty() {

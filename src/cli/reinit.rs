@@ -68,7 +68,8 @@ pub async fn reinit(session: &Session<'_>, arguments: &ReinitArguments) -> Outco
         session.console.set_unfinished(err!(
             "a request may have been accepted by {}, and then continues",
             names(&requested),
-            hint = "see pgherd list {scope}"
+            hint = "see pgherd list {}",
+            pgherd_types::shell_word(scope)
         ));
         let result = match arguments.abort {
             true => abort_member(session, member).await?,

@@ -241,7 +241,9 @@ async fn restart_member(
     let unfinished = err!(
         "the restart of {name} continues if it has accepted the request{}",
         skipped.unwrap_or_default(),
-        hint = "follow it with pgherd list {scope}; until PostgreSQL shuts down, pgherd flush {scope} {name} restart can cancel it"
+        hint = "follow it with pgherd list {0}; until PostgreSQL shuts down, pgherd flush {0} {1} restart can cancel it",
+        pgherd_types::shell_word(scope),
+        pgherd_types::shell_word(name)
     );
     let response = long_request::await_response(session, scope, name, timeout, unfinished, call);
     let response = match response.await {

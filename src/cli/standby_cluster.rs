@@ -241,7 +241,8 @@ impl Change {
         session.console.set_unfinished(err!(
             "the configuration has been changed, and the members continue to {} the cluster",
             self.action,
-            hint = "follow it with pgherd list {scope}"
+            hint = "follow it with pgherd list {}",
+            pgherd_types::shell_word(scope)
         ));
         loop {
             let cluster = session.cluster(scope).await?;

@@ -436,7 +436,8 @@ impl Plan<'_> {
         let unfinished = err!(
             "the {} continues if {name} has accepted the request",
             self.action,
-            hint = "follow it with pgherd list {scope}; until the primary shuts down, pgherd flush {scope} switchover can cancel it"
+            hint = "follow it with pgherd list {0}; until the primary shuts down, pgherd flush {0} switchover can cancel it",
+            pgherd_types::shell_word(scope)
         );
         long_request::await_response(session, scope, name, limit, unfinished, call).await
     }

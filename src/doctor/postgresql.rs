@@ -77,7 +77,20 @@ fn member_login(node: &Node, role: &DatabaseCredentials) -> ClientLogin {
     login
 }
 
+/// The source may belong to another CA, which the connection of a running standby does not show.
+fn note_source_verification(node: &Node, report: &mut Report) {
+    let role = &node.settings.postgresql.replication;
+    let is_implied = member_login(node, role).keywords != login(node, role).keywords;
+    if is_implied && cached_config(&node.options).standby_cluster.is_some() {
+        let text = "the source of this standby cluster must have a certificate from the CA of \
+                    postgresql.tls; for another source, set sslmode and sslrootcert in \
+                    postgresql.authentication";
+        report.note("security", text.to_owned());
+    }
+}
+
 async fn check_own_server(node: &Node<'_>, cluster: Option<&Cluster>, report: &mut Report) {
+    note_source_verification(node, report);
     let postgresql = &node.settings.postgresql;
     let login = |role| login(node, role);
     let local_host = if postgresql.use_unix_socket {

@@ -204,7 +204,8 @@ fn is_usable_replica(
     };
     let wanted_state = parameters.get("replication_state");
     serves_reads(status, now)
-        && lag_bytes.is_none_or(|max| lag(status, server, WalStage::Replayed) <= max)
+        && lag_bytes
+            .is_none_or(|max| lag(status, server, WalStage::Replayed).is_some_and(|it| it <= max))
         && wanted_state.is_none_or(|state| server.replication_state() == Some(state))
 }
 

@@ -3,7 +3,7 @@
 
 use crate::health::Verdict;
 use crate::query::Parameters;
-use pgherd_assessment::node::{WalStage, dcs_unavailable, is_running, lag, leads, server};
+use pgherd_assessment::node::{WalStage, is_running, lag, leads, server};
 use pgherd_assessment::synchronous::standing;
 use pgherd_types::node_status::NodeStatus;
 use pgherd_types::{Cluster, Instant, Role, SyncMode, err};
@@ -58,11 +58,9 @@ pub fn readiness(status: &NodeStatus, parameters: &Parameters, now: Instant) -> 
             return Verdict::Unhealthy;
         }
     }
-    let known = !dcs_unavailable(status) || server.latest_end.is_some();
     verdict(
-        known
-            && server.replication_state() == Some("streaming")
-            && lag(status, server, stage) <= limit,
+        server.replication_state() == Some("streaming")
+            && lag(status, server, stage).is_some_and(|it| it <= limit),
     )
 }
 

@@ -1,6 +1,6 @@
 //! Publishes the outcome of a step: in the log, the metrics, the node's status and the event log.
 
-use super::{Coordinator, conditions, reason_log, sync_log};
+use super::{Coordinator, conditions, read_log, reason_log, sync_log};
 use pgherd_kernel::{Breach, Status};
 use pgherd_messages::events::EventInput;
 use pgherd_types::{NodeStatus, Now, log_error};
@@ -41,6 +41,7 @@ impl Coordinator {
         {
             log::warn!("{}; requesting an early failover", cause.text());
         }
+        read_log::published(&self.status.load(), &status);
         self.reason_log.decided(&step.reason, &status);
         self.slow_network
             .found(status.slow_network.as_ref(), &self.links.events);

@@ -188,6 +188,7 @@ pub(super) fn severity(reason: &Reason) -> log::Level {
         | Reason::Unresponsive { .. }
         | Reason::BehindShutdown { .. }
         | Reason::ForeignTimeline { .. }
+        | Reason::HostUnfit { .. }
         | Reason::TimelineBehind { .. } => log::Level::Warn,
         _ => log::Level::Info,
     }

@@ -285,8 +285,8 @@ fn notes(
         if record.state != RecordedState::Removed && !completed.contains_key(name.as_str()) {
             notes.push(err!(
                 "{name} is down or has not joined yet, and has the old secrets",
-                hint =
-                    "run pgherd join-token {name}, and there pgherd init --join --update-secrets"
+                hint = "run pgherd join-token {}, and there pgherd init --join --update-secrets",
+                pgherd_types::shell_word(name)
             ));
         }
     }

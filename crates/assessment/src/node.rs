@@ -3,7 +3,7 @@
 
 use crate::synchronous;
 use pgherd_types::{
-    Instant, LocalCommits, NodeStatus, RunningServer, ServerPhase, StandbyNames, WalSender,
+    Cluster, Instant, LocalCommits, NodeStatus, RunningServer, ServerPhase, StandbyNames, WalSender,
 };
 use std::time::Duration;
 
@@ -50,6 +50,8 @@ pub fn serves_reads(status: &NodeStatus, now: Instant) -> bool {
         && !status.lacks_wal
         && !status.has_abandoned_data
         && !status.is_unverified
+        && now < status.current_until
+        && !status.computes_other_results
         && !status.tags.noloadbalance
 }
 
@@ -60,19 +62,21 @@ pub enum WalStage {
     Replayed,
 }
 
-/// The lag behind the leader in bytes. 0 if the leader's position is not known.
+/// The lag behind the leader in bytes. `None` if neither the DCS nor the WAL receiver shows the
+/// leader's position.
 ///
 /// The leader's published position may be newer than the observation of this server, so the lag
 /// that the upstream has measured limits the difference. The WAL receiver's view of its sender is
 /// part of the observation, but misses WAL that has not been sent yet.
-pub fn lag(status: &NodeStatus, server: &RunningServer, stage: WalStage) -> u64 {
+pub fn lag(status: &NodeStatus, server: &RunningServer, stage: WalStage) -> Option<u64> {
     let position = match stage {
         WalStage::Received => server.received.max(server.replayed),
         WalStage::Replayed => server.replayed,
     };
     let known_locally = server.latest_end.unwrap_or_default().ahead_of(position);
-    let Some((cluster, _)) = status.cluster.as_ref().filter(|_| !dcs_unavailable(status)) else {
-        return known_locally;
+    let is_known = |it: &&Cluster| !dcs_unavailable(status) && !it.leader_position().is_zero();
+    let Some(cluster) = status.cluster().filter(is_known) else {
+        return (server.streaming && server.latest_end.is_some()).then_some(known_locally);
     };
     let measured = cluster.measured_lags().remove(&status.name);
     let limit = match (measured.filter(|_| server.streaming), stage) {
@@ -80,7 +84,7 @@ pub fn lag(status: &NodeStatus, server: &RunningServer, stage: WalStage) -> u64 
         (Some(lag), WalStage::Replayed) => lag.replay.bytes,
         (None, _) => u64::MAX,
     };
-    known_locally.max(cluster.leader_position().ahead_of(position).min(limit))
+    Some(known_locally.max(cluster.leader_position().ahead_of(position).min(limit)))
 }
 
 /// Why commits on this primary do not complete, if they wait for a synchronous standby. The first

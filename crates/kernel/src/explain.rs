@@ -340,6 +340,7 @@ fn become_member(view: &mut View, member: &Member, now: Now) {
         site: doc.site.clone(),
         tags: doc.tags.clone(),
         unique_names: view.me.unique_names,
+        host: doc.host.clone(),
         ..Me::default()
     };
     let state = PostgresState {

@@ -492,6 +492,9 @@ pub enum Reason {
         timeline: Timeline,
         primary: MemberName,
     },
+    /// This node is excluded from the leader election because its host would compute other results
+    /// than that of the primary.
+    HostUnfit { defects: String },
     /// The DCS has gone back in time, so this node is promoted only after every other member has
     /// reported its WAL position.
     DcsRolledBack { missing: Vec<MemberName> },

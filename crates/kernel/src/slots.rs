@@ -18,8 +18,8 @@
 //! - Each change carries its own SQL condition: only inactive slots are dropped, and no slot moves
 //!   backwards. A failed change is retried with a backoff from 10 s to 5 minutes and does not block
 //!   the others.
-//! - A logical slot that is lost on the primary is not recreated, because that would hide the gap
-//!   from its consumer.
+//! - A logical slot that is lost on the primary, or in a failover, is not recreated, because that
+//!   would hide the gap from its consumer.
 //! - A physical slot that holds back vacuum for a standby that now streams from another server is
 //!   recreated.
 //! - The slot of a member that is being cloned follows the WAL that its base backup has received.

@@ -6,7 +6,7 @@
 //! - The previous leader: `leader_lease`, `fence_evidence`, `leader_change`.
 //! - The other members: `peers`, `contacts`, `standby_lags`, `replica_address`.
 //! - The local server: `server_history`, `service`, `crash_recovery`, `checkpoints`, `disks`,
-//!   `lineage`.
+//!   `lineage`, `currency`.
 //! - Commits: `commit_safety`, `unreplicated`.
 //! - Replication sources: `upstream`, `bypassed_sources`, `remote_hosts`, `remote_site`.
 //! - Operators' requests: `operator_requests`, `cluster_operation`, `step_progress`.
@@ -18,6 +18,7 @@ pub mod cluster_operation;
 pub mod commit_safety;
 pub mod contacts;
 pub mod crash_recovery;
+pub mod currency;
 pub mod dcs_rollback;
 pub mod disks;
 pub mod failsafe;

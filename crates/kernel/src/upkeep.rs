@@ -63,7 +63,10 @@ pub fn owed(view: &View, now: Now, verdict: &Verdict) -> (Upkeep, Option<Instant
     owed.site_role(now);
     owed.cluster_operation(verdict);
     owed.disks();
-    if replay_priority::may_change(view, now.mono) {
+    let catches_up = view.serving().is_some_and(|it| it.streaming)
+        && view.dcs_lost_since.is_none()
+        && view.current_until() <= now.mono;
+    if catches_up || replay_priority::may_change(view, now.mono) {
         owed.observe_each_second();
     }
     if let Some(at) = poolers::ends_at(view, now.mono) {

@@ -117,7 +117,11 @@ pub fn plan(findings: &Findings, accepted: &[String]) -> Result<Plan> {
              that only it has will be lost"
         );
         if accepted.is_empty() {
-            let refusal = err!("{doubt}", hint = "start it, or add --accept-loss {name}");
+            let refusal = err!(
+                "{doubt}",
+                hint = "start it, or add --accept-loss {}",
+                pgherd_types::shell_word(name)
+            );
             return Ok(Plan {
                 warnings,
                 recovery: Err(refusal),
@@ -243,7 +247,10 @@ fn loss_warnings(findings: &Findings, accepted: &[String]) -> Vec<String> {
         let consequence = match accepted.contains(name) {
             true => "They will be lost.".to_owned(),
             false => {
-                format!("No leader is elected without it, unless you add --accept-loss {name}.")
+                format!(
+                    "No leader is elected without it, unless you add --accept-loss {}.",
+                    pgherd_types::shell_word(name)
+                )
             }
         };
         format!("{name} may have commits that the other databases lack. {consequence}")

@@ -300,7 +300,7 @@ fn member_problem(member: &MemberStatus, facts: &Facts) -> Option<StoreProblem> 
         let mut others = facts.contacts().filter(|(other, _)| *other != name);
         let hint = match others.find(|(_, agent)| agent.listed.contains(name)) {
             Some((other, _)) => format!("{other} lists it, so set the same list on every node"),
-            None => format!("run pgherd store remove {name}"),
+            None => format!("run pgherd store remove {}", pgherd_types::shell_word(name)),
         };
         let text = err!(
             "store member {name} is not in store.members",
@@ -311,7 +311,8 @@ fn member_problem(member: &MemberStatus, facts: &Facts) -> Option<StoreProblem> 
         let text = err!(
             "{name} has a join token, but has not joined the store",
             hint = "run pgherd init --join there and start pgherd, or withdraw the token with \
-                    pgherd member remove {name}"
+                    pgherd member remove {}",
+            pgherd_types::shell_word(name)
         );
         ("store_member_absent", text)
     } else if member.state != MemberState::Voter {

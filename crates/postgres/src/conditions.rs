@@ -72,8 +72,8 @@ conditions! {
         remedy: "correct the error that PostgreSQL reports; the agent retries within 5 minutes",
         delay_s: 15,
     }
-    /// The consumer of a logical slot had received WAL that the new primary lacks. It has skipped
-    /// changes, and may have rows that the cluster has lost.
+    /// The consumer of a logical slot had received WAL that the new primary lacks, or its slot was
+    /// lost in a failover. It would skip changes, and may have rows that the cluster has lost.
     CONSUMER_AHEAD {
         id: "consumer_ahead",
         severity: Critical,
@@ -92,7 +92,8 @@ conditions! {
         remedy: "see PostgreSQL's log, and check archive_command and its destination",
         delay_s: 10,
     }
-    /// A configured value is invalid, so PostgreSQL runs with another one.
+    /// A configured value is invalid, so PostgreSQL runs with another one. If the parameter changes
+    /// results, such as `timezone`, PostgreSQL does not start.
     SETTING_REJECTED {
         id: "postgres_setting_rejected",
         severity: Warning,
@@ -243,7 +244,8 @@ conditions! {
         remedy: "release what holds back vacuum, then run VACUUM in that database",
     }
     /// A standby cannot load a library, a locale or a dictionary that PostgreSQL or a database uses,
-    /// or has another collation version. The member is promoted only as a last resort.
+    /// or has another collation version or time zone. If that changes results, the member serves no
+    /// reads and is not promoted automatically. Otherwise it is promoted only as a last resort.
     HOST_UNFIT {
         id: "host_unfit",
         severity: Warning,

@@ -12,5 +12,6 @@ pub(crate) mod managed_tls;
 pub(crate) mod methods;
 pub mod options;
 pub mod paths;
+pub(crate) mod results;
 pub mod server_config;
 pub(crate) mod units;

@@ -48,6 +48,7 @@ impl Setup {
         vary(rng, &mut settings.slots.drop_unknown, &[true]);
         vary(rng, &mut settings.slots.wal_warning, &[0, 10_000]);
         vary(rng, &mut settings.slots.consumers_wait, &[true]);
+        settings.slots.stops_consumers = settings.slots.consumers_wait;
         if rng.permille(330) {
             settings.slots.ignore.push(SlotMatcher {
                 name: Some(USER_SLOT.to_owned()),

@@ -224,7 +224,8 @@ impl World {
                 data.logical.marks.remove(name);
                 data.logical.flushed.remove(name);
             }
-            SlotChange::CreateLogical { name, .. } => {
+            // The simulated operator reinitializes a stopped consumer at once.
+            SlotChange::CreateLogical { name, .. } | SlotChange::StopConsumer { name } => {
                 let absent = number_of(name).filter(|slot| data.logical.confirmed[*slot].is_none());
                 let Some(slot) = absent.filter(|_| !in_recovery) else {
                     return;

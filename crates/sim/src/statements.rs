@@ -37,7 +37,7 @@ impl World {
                     Claim::WritesFail => (summary.as_ref()?.no_primary.as_ref())
                         .filter(|found| found.writes_fail == Answer::Yes)
                         .map(|found| found.remedy.clone()),
-                    Claim::Replica(member) => (*member == n
+                    Claim::Replica(member) | Claim::Connected(member) => (*member == n
                         && node::serves_reads(status, self.local(n)))
                     .then(|| "/replica passes".to_owned()),
                 };

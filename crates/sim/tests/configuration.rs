@@ -34,7 +34,7 @@ fn record_settings(values: &mut Values, settings: &Settings) {
             dcs_outage_demote_early, offload_clones;
         nested: slots, sync, rewind;
         unread: primary_stop_timeout);
-    record!(values, SlotSettings = slots; drawn: permanent, ignore, drop_unknown, wal_warning, consumers_wait, adopts,
+    record!(values, SlotSettings = slots; drawn: permanent, ignore, drop_unknown, wal_warning, consumers_wait, stops_consumers, adopts,
         adopts_natively; unread: invalidates);
     record!(values, SyncSettings = sync; drawn: mode, strict, node_count, spare_count, maximum_lag, cross_site);
     record!(values, RewindPolicy = rewind; drawn: use_pg_rewind, replace_on_failure, replace_on_divergence);

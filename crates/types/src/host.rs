@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostReport {
-    /// The libraries, collations and dictionaries that fail here. Members compare these names.
+    /// The libraries, collations, dictionaries and settings that fail here, each with its kind
+    /// first. Members compare these names.
     pub defects: BTreeSet<String>,
     /// The parameters that affect applications and do not have their default value.
     pub parameters: BTreeMap<String, String>,
@@ -41,6 +42,12 @@ pub struct AlteredValue {
 impl HostReport {
     /// The limit for each published list. That of the tables also ends with the number of the others.
     pub const ITEMS_MAX: usize = 20;
+
+    /// The defects with which queries return other results, rather than fail.
+    pub fn result_defects(&self) -> impl Iterator<Item = &String> {
+        let defects = self.defects.iter();
+        defects.filter(|it| it.starts_with("collation ") || it.starts_with("setting "))
+    }
 
     pub fn unlogged_warning(&self) -> Option<String> {
         let tables = match self.unlogged_tables.split_at_checked(Self::ITEMS_MAX) {

@@ -2,7 +2,7 @@
 //! performs no I/O.
 //!
 //! - Basic values: `instant`, `lsn`, `timeline`, `host_port`, `error`, `suggestion`,
-//!   `progress_timer`, `backoff`.
+//!   `progress_timer`, `backoff`, `shell_word`.
 //! - The DCS: `cluster`, `settings`, `lease`, `observed_lease`, `revision`, `writes`, `store`,
 //!   `dcs_survey`, `cluster_id`.
 //! - Members: `member`, `member_name`, `kept_name`, `role`, `tags`, `site`, `member_record`,
@@ -65,6 +65,7 @@ pub mod role;
 pub mod rolling_restart;
 pub mod rotation;
 pub mod settings;
+mod shell_word;
 pub mod site;
 pub mod site_record;
 pub mod slot;
@@ -142,6 +143,7 @@ pub use role::Role;
 pub use rolling_restart::{RestartPhase, RestartStep, RollingRestart};
 pub use rotation::{PhaseResult, Rotation, RotationAttempt, RotationPhase};
 pub use settings::{LocalPolicy, RewindPolicy, Settings};
+pub use shell_word::shell_word;
 pub use site::CrossSite;
 pub use slot::{
     ConsumerSlot, Decoding, LeaderSlots, PermanentSlot, SeenSlot, SlotChange, SlotComparison,

@@ -41,6 +41,7 @@ impl FailoverKey {
             true => " --primary-is-down",
             false => "",
         };
+        let candidate = crate::shell_word(candidate);
         format!("pgherd failover --candidate {candidate}{statement}")
     }
 

@@ -32,7 +32,8 @@ impl SlowNetwork {
             "the network of this leader is slow: {store} latency is at least {dcs_ms} ms \
              ({better_dcs_ms} ms from {better}) and standby flush lag is at least {standbys_ms} \
              ms",
-            hint = "consider pgherd switchover --candidate {better}"
+            hint = "consider pgherd switchover --candidate {}",
+            crate::shell_word(better)
         )
     }
 }

@@ -86,6 +86,10 @@ pub struct NodeStatus {
     pub has_abandoned_data: bool,
     /// This standby may have such WAL: it is neither streaming nor on a known timeline.
     pub is_unverified: bool,
+    /// Until when this standby has shown that its data is recent enough for readers.
+    pub current_until: Instant,
+    /// A defect of this host changes the results of queries, and the primary does not share it.
+    pub computes_other_results: bool,
     /// When a commit that still waits for a synchronous standby was first observed.
     pub commits_wait_since: Option<Instant>,
     pub scheduled_restart: Option<ScheduledRestart>,

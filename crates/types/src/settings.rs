@@ -81,7 +81,12 @@ impl Settings {
         is_adopted && self.use_slots && self.standby_cluster.is_none()
     }
 
-    /// Whether logical consumers are held back, or else stopped, so that they skip no commit.
+    /// Whether a logical consumer that would skip changes after a failover is stopped.
+    pub fn stops_consumers(&self) -> bool {
+        self.slots.stops_consumers && self.use_slots && !self.pause
+    }
+
+    /// Whether the slots of consumers are changed, so that PostgreSQL holds them back.
     pub fn guards_consumers(&self) -> bool {
         self.slots.consumers_wait && self.sync_mode() != SyncMode::Off && !self.pause
     }

@@ -82,6 +82,8 @@ pub struct SlotSettings {
     /// `manage_synchronized_standby_slots`: on PostgreSQL 17 and later, consumers of failover slots
     /// wait for the standbys that may be promoted.
     pub consumers_wait: bool,
+    /// A consumer that would skip changes is stopped, unless the same key is explicitly false.
+    pub stops_consumers: bool,
     /// `failover_consumer_slots`: logical slots that consumers create fail over like permanent ones.
     pub adopts: bool,
     /// `failover_consumer_slots` is unset: such slots fail over where PostgreSQL can synchronize
@@ -99,6 +101,7 @@ impl Default for SlotSettings {
             drop_unknown: false,
             wal_warning: 4 << 30,
             consumers_wait: false,
+            stops_consumers: true,
             adopts: false,
             adopts_natively: true,
             invalidates: false,
@@ -161,8 +164,8 @@ pub struct SeenSlot {
     pub held_bytes: Option<u64>,
     /// The agent created the slot, or adopted an existing one that it needed.
     pub managed: bool,
-    /// The agent has put this physical slot in place of a logical one whose consumer was ahead of the
-    /// new primary. Another logical slot would let that consumer continue with a gap.
+    /// The agent has put this physical slot in place of a logical one whose consumer would skip
+    /// changes. Another logical slot would let that consumer continue with a gap.
     pub stops_consumer: bool,
 }
 
@@ -213,6 +216,9 @@ pub enum SlotChange {
         /// Have the server synchronize the slot to standbys (PostgreSQL 17 and later).
         failover: bool,
     },
+    /// Stop the consumer of a logical slot that was lost in a failover, by creating a physical slot
+    /// with its name.
+    StopConsumer { name: String },
     /// Set `failover` on a logical slot (PostgreSQL 17 and later). Its consumer is disconnected.
     EnableFailover { name: String },
     /// Advance the slot to this position, or as far as this server allows.
@@ -231,6 +237,7 @@ impl SlotChange {
             Self::Drop { name, .. }
             | Self::CreatePhysical { name }
             | Self::CreateLogical { name, .. }
+            | Self::StopConsumer { name }
             | Self::EnableFailover { name }
             | Self::Advance { name, .. } => name,
         }

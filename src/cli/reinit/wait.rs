@@ -7,7 +7,7 @@ use crate::cli::session::Session;
 use awc::http::Method;
 use pgherd_api::status::Status;
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request, printable};
-use pgherd_types::{Error, Member, ServerPhase, err};
+use pgherd_types::{Error, Member, ServerPhase, err, shell_word};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -89,8 +89,8 @@ impl Wait<'_> {
     }
 
     fn continuation(&self, members: &[&Member]) -> Error {
-        let (scope, names) = (self.scope, names(members));
-        let arguments = names.replace(", ", " ");
+        let (scope, names) = (shell_word(self.scope), names(members));
+        let arguments = Vec::from_iter(members.iter().map(|it| shell_word(&it.name))).join(" ");
         match self.is_abort {
             true => err!(
                 "the reinitialization of {names} is being aborted",

@@ -49,7 +49,10 @@ pub fn advice(observed: &Observed, reported: &[Reported]) -> Vec<Advice> {
     let mut groups: BTreeMap<_, Vec<String>> = BTreeMap::new();
     for (member, mut condition) in of_members.chain(of_store) {
         if condition.severity == Severity::Advice {
-            let restart = format!("pgherd restart {}", observed.status.scope);
+            let restart = format!(
+                "pgherd restart {}",
+                pgherd_types::shell_word(&observed.status.scope)
+            );
             condition.remedy = condition.remedy.replace("pgherd restart CLUSTER", &restart);
             let order = ALL.iter().position(|kind| kind.id == condition.id);
             let key = (order, Error::from(&condition), condition.id);

@@ -24,7 +24,8 @@ fn drained<'a>(observed: &'a Observed) -> impl Iterator<Item = (&'a MemberName, 
 fn text(name: &MemberName, state: &str) -> Error {
     err!(
         "{name} {state}, so it is neither promoted nor a synchronous standby",
-        hint = "run pgherd member undrain {name}, or pgherd member remove {name}"
+        hint = "run pgherd member undrain {0}, or pgherd member remove {0}",
+        pgherd_types::shell_word(name)
     )
 }
 

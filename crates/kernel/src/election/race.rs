@@ -387,9 +387,8 @@ pub fn own_status(view: &View, now: Now) -> PeerStatus {
 /// Whether this node would acquire the lock if the cluster had no leader. It is published so that
 /// no member waits for one that is ineligible or is itself deferring.
 pub fn candidacy(view: &View, at: Now) -> Candidacy {
-    let is_barred = |cluster| {
-        Facts::local(view, cluster, request_in_force(view, cluster, at), at.mono).is_barred()
-    };
+    let obstacle =
+        |cluster| Facts::local(view, cluster, request_in_force(view, cluster, at), at.mono).bar();
     match Situation::of(view, at) {
         Situation::Leaving
         | Situation::Unusable(_)
@@ -398,10 +397,14 @@ pub fn candidacy(view: &View, at: Now) -> Candidacy {
         | Situation::Unregistered(..)
         | Situation::ReplicaWithoutDcs(..) => Candidacy::Barred,
         Situation::ReplicationSuspended(..) if view.serving().is_none() => Candidacy::Barred,
-        Situation::Race(cluster, _)
-        | Situation::Following(cluster, _)
-        | Situation::ReplicationSuspended(cluster, _)
-            if is_barred(cluster) =>
+        Situation::Race(cluster, _) | Situation::ReplicationSuspended(cluster, _)
+            if obstacle(cluster).is_some() =>
+        {
+            Candidacy::Barred
+        }
+        // A leader compares the hosts itself, because its operator may accept a difference.
+        Situation::Following(cluster, _)
+            if obstacle(cluster).is_some_and(|it| !matches!(it, Reason::HostUnfit { .. })) =>
         {
             Candidacy::Barred
         }

@@ -184,6 +184,14 @@ pub fn foreign_timeline(it: &Facts) -> Option<Verdict> {
     Some(Verdict::hold(Reason::ForeignTimeline { timeline, primary }))
 }
 
+/// The host would compute other results than the primary, for lack of a time zone, a locale or a
+/// collation version.
+pub fn other_results(it: &Facts) -> Option<Verdict> {
+    let defects = it.local?.0.result_defects().join(", ");
+    let is_accepted = it.request.is_some_and(|key| key.allow_unfit);
+    (!defects.is_empty() && !is_accepted).then(|| Verdict::hold(Reason::HostUnfit { defects }))
+}
+
 /// The lag exceeds `maximum_lag_on_failover`, except in a synchronous election.
 pub fn lag(it: &Facts) -> Option<Verdict> {
     let streams_from_source = |(view, _): (&View, _)| {

@@ -32,6 +32,7 @@ const TABLE: &[Row] = {
         row(before_shutdown,   Bars,   Yes,  true,  false, "lacks the last WAL of the former primary"),
         row(old_timeline,      Bars,   Yes,  true,  false, "is behind the cluster's timeline"),
         row(before_recovery,   Bars,   Yes,  false, false, "is behind the cluster's timeline"),
+        row(other_results,     Bars,   Yes,  true,  false, "would compute other results than the primary"),
         row(lock_refused,      Warns,  Yes,  true,  true,  "cannot acquire the leader lock"),
         row(unfit_disk,        Warns,  Yes,  true,  true,  "has a disk problem"),
     ]
@@ -105,8 +106,14 @@ impl Facts<'_> {
         Some(verdict)
     }
 
+    /// Why the member is not a candidate.
+    pub fn bar(&self) -> Option<Reason> {
+        let (_, verdict) = self.find(|row| row.effect == Effect::Bars)?;
+        Some(verdict.reason)
+    }
+
     pub fn is_barred(&self) -> bool {
-        self.find(|row| row.effect == Effect::Bars).is_some()
+        self.bar().is_some()
     }
 
     pub fn votes(&self) -> bool {

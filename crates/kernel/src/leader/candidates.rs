@@ -15,8 +15,8 @@ use alloc::{
 };
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, ControlData, FailoverKey, HandoverKind, Instant, Lsn, Member, MemberName, PeerReport,
-    PeerResponse, PeerTarget, millis,
+    Candidacy, Cluster, ControlData, FailoverKey, HandoverKind, Instant, Lsn, Member, MemberName,
+    PeerReport, PeerResponse, PeerTarget, millis,
 };
 
 /// The requirements for a successor.
@@ -123,12 +123,26 @@ pub fn find(
     let was_probed = |report: &&PeerReport| targets.iter().any(|peer| peer.name == report.name);
     let reports: Vec<PeerReport> = (round.reports.iter().filter(was_probed).cloned())
         .map(|report| with_unreported_failsafe_ack(view, cluster, report, now))
+        .map(|report| with_result_defects(view, cluster, report))
         .collect();
     let is_chosen = wanted.only.is_some() || wanted.site.is_some();
     match requirements.able_with_vote(&reports, is_chosen, will_vote(view, cluster)) {
         Ok(able) => CandidateSearch::Able(able),
         Err(no_candidate) => CandidateSearch::NoCandidate(no_candidate.to_string()),
     }
+}
+
+/// A member that would compute other results does not acquire the lock. For a request,
+/// `successor_host` decides.
+fn with_result_defects(view: &View, cluster: &Cluster, mut report: PeerReport) -> PeerReport {
+    let defects = view.primary_defects.lacks(cluster.host_of(&report.name));
+    if let PeerResponse::Status(status) = &mut report.response
+        && !defects.is_empty()
+        && cluster.manual().is_none()
+    {
+        status.candidacy = Candidacy::Barred;
+    }
+    report
 }
 
 /// A leader that abandons its promotion has written no WAL, and votes once it is a standby again.

@@ -374,6 +374,10 @@ impl Reason {
                 hint = "start {primary} or one of its standbys, or accept the data loss with \
                         {failover}"
             ),
+            Self::HostUnfit { defects } => err!(
+                "this host would compute other results than the primary ({defects})",
+                hint = "install what pgherd doctor names there, or accept that with {failover}"
+            ),
             Self::ArchiveSuspended => err!(
                 "the archive may have more WAL, but is suspended until after_upgrade has succeeded",
                 hint = "see the agent's log, or accept the data loss with {failover}"

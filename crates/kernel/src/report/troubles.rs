@@ -122,6 +122,7 @@ fn trouble(view: &View, reason: &Reason) -> Option<Error> {
         | Reason::WalLost { .. }
         | Reason::BehindShutdown { .. }
         | Reason::ForeignTimeline { .. }
+        | Reason::HostUnfit { .. }
         | Reason::DcsRolledBack { .. }
         | Reason::PrimaryMayBeRunning { .. }
         | Reason::RestoreWouldLoseCommits

@@ -262,6 +262,13 @@ impl Planner<'_> {
             }),
             // A standby copies the slot from the leader instead.
             SlotKind::Logical(_) if self.running.in_recovery => None,
+            SlotKind::Logical(_)
+                if self.view.slots.expected.contains(name)
+                    && self.view.settings.stops_consumers() =>
+            {
+                let name = name.to_owned();
+                Some(SlotChange::StopConsumer { name })
+            }
             SlotKind::Logical(decoding) => Some(SlotChange::CreateLogical {
                 name: name.to_owned(),
                 decoding: decoding.clone(),

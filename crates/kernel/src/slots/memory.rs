@@ -155,6 +155,9 @@ pub struct SlotMemory {
     pub member_positions: BTreeMap<MemberName, Lsn>,
     /// Logical slots that were not safe when this node was promoted, and why.
     pub unsafe_when_promoted: BTreeMap<String, Error>,
+    /// The permanent logical slots of the former primary that have not been seen here since the
+    /// promotion.
+    pub expected: BTreeSet<String>,
     /// The logical slots that this node has served as the primary, and on which timeline. They need
     /// no verification if it is promoted again before another member has been the leader.
     pub served: BTreeMap<String, Timeline>,
@@ -265,6 +268,8 @@ impl SlotMemory {
             let safe = intact().filter(|it| !self.unsafe_when_promoted.contains_key(&it.name));
             self.served
                 .extend(safe.map(|it| (it.name.clone(), timeline)));
+            self.expected
+                .retain(|name| running.slots.iter().all(|it| it.name != *name));
         }
     }
 

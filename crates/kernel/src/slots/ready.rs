@@ -262,6 +262,10 @@ impl View {
                 .get(name)
                 .is_none_or(|it| serving.timeline != Some(*it))
         });
+        // A restore begins a new history, and so do its slots.
+        let expected = permanent_logical_slots(&self.settings)
+            .filter(|it| cluster.status.slots.contains_key(*it) && !cluster.has_active_operation());
+        self.slots.expected = expected.cloned().collect();
         self.slots.unsafe_when_promoted = slots;
     }
 }

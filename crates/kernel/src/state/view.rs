@@ -6,6 +6,7 @@ use super::cluster_history::ClusterHistory;
 use super::cluster_operation::OperationMemory;
 use super::contacts::Contacts;
 use super::crash_recovery::CrashRecoveryMemory;
+use super::currency::Currency;
 use super::dcs_rollback::{DcsRollback, Rollback};
 use super::disks::DiskMemory;
 use super::failsafe::{FailsafeAcks, FailsafeMemory};
@@ -28,6 +29,7 @@ use super::standby_lags::StandbyLags;
 use super::unreplicated::UnreplicatedCommits;
 use super::upstream::UpstreamMemory;
 use crate::early::EarlyMemory;
+use crate::election::hosts::PrimaryDefects;
 use crate::poolers::PoolerMemory;
 use crate::slots::SlotMemory;
 use crate::state::remote_site::RemoteSite;
@@ -239,6 +241,7 @@ pub struct View {
     pub service: Service,
     pub crash_recovery: CrashRecoveryMemory,
     pub lineage: LineageMemory,
+    pub currency: Currency,
     pub upstream: UpstreamMemory,
     /// The running operation.
     pub operation: Option<RunningOperation>,
@@ -257,6 +260,8 @@ pub struct View {
     pub network: NetworkMemory,
     pub outages: Outages,
     pub poolers: PoolerMemory,
+    /// Maintained by `election::hosts`.
+    pub primary_defects: PrimaryDefects,
     /// The watchdog is required and cannot be used.
     pub watchdog_failed: bool,
     /// The virtual IP addresses assigned to this node.

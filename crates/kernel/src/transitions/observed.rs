@@ -18,7 +18,15 @@ impl View {
         let health = leader.map_or_else(LeaderHealth::default, |key| self.health_of(key, now.mono));
         let changes_cluster =
             matches!(fact, Observation::Cluster { .. } | Observation::Settings(_));
+        let shows_positions =
+            matches!(fact, Observation::Cluster { .. } | Observation::Postgres(_));
         self.take(fact, now.mono);
+        if shows_positions {
+            self.note_currency(now.mono);
+        }
+        if let Some(cluster) = self.cluster.get().filter(|_| changes_cluster) {
+            self.primary_defects.cluster_read(cluster);
+        }
         if changes_cluster || self.known_cluster.is_none() {
             self.remember_cluster(now.mono);
         }

@@ -117,6 +117,7 @@ impl View {
         let is_promoted = matches!(&self.operation, Some(running) if matches!(running.operation, Operation::Promote { .. }));
         if is_standby && !is_promoted {
             self.slots.unsafe_when_promoted.clear();
+            self.slots.expected.clear();
         }
         let serves = state.serving().is_some();
         let is_first = self.postgres.get().is_none();

@@ -6,6 +6,7 @@ use crate::conditions::ACCESS_RULES_REJECTED;
 use crate::config_files::config_paths::ConfigPaths;
 use crate::config_files::format::HEAD;
 use crate::process::error::Outcome;
+use crate::server::redaction::without_token;
 use crate::server::{Postgres, files};
 use crate::settings::access_file::AccessFile;
 use crate::settings::server_config::ServerConfig;
@@ -112,25 +113,11 @@ fn report_rejected(server: &Postgres, file: AccessFile, error: Option<&str>) {
     let text = err!(
         "PostgreSQL rejected the new {}, and uses the last valid version: {}",
         path.file_name().unwrap_or_default().display(),
-        without_option_value(error)
+        without_token(error)
     );
     server
         .conditions
         .set(&ACCESS_RULES_REJECTED, file.parameter(), Some(text));
-}
-
-/// An error about an authentication option may quote a part of an LDAP or RADIUS secret.
-pub(crate) fn without_option_value(error: &str) -> &str {
-    let end_of = |word: &&str| Some(error.find(word)? + word.len());
-    let words = [
-        "name=value",
-        "option name",
-        "LDAP",
-        "RADIUS",
-        "passwd=",
-        "secrets=",
-    ];
-    &error[..words.iter().filter_map(end_of).min().unwrap_or(error.len())]
 }
 
 /// Restores the previous contents and records the new ones as rejected. Returns false if there was

@@ -160,12 +160,12 @@ mod tests {
     }
 
     #[test]
-    fn only_members_with_issued_certificates_are_verified() {
+    fn only_servers_with_issued_certificates_are_verified() {
         let dir = TestDir::new();
         let server = Postgres::open(options(&dir)).unwrap();
-        let mode = |dynamic: &str, host: &str| {
+        let mode = |dynamic: &str| {
             server.take_dynamic(DynamicConfig::first(dynamic).unwrap().into());
-            let options = server.options_for_source(host, 5432);
+            let options = server.options_for_source();
             options
                 .replication
                 .extra
@@ -174,23 +174,20 @@ mod tests {
                 .unwrap_or_default()
         };
         let standby = r#"{"standby_cluster": {"host": "x,y", "port": 5432}}"#;
-        assert_eq!(
-            ["b", "x,y", "y"].map(|host| mode(standby, host)),
-            ["verify-full", "", ""]
-        );
+        assert_eq!(mode(standby), "verify-full");
         for (parameter, expected) in [
             (r#""ssl": true, "ssl_ciphers": "HIGH""#, "verify-full"),
             (r#""ssl": false"#, ""),
             (r#""ssl_cert_file": "own.crt""#, ""),
         ] {
             let dynamic = format!(r#"{{"postgresql": {{"parameters": {{{parameter}}}}}}}"#);
-            assert_eq!(mode(&dynamic, "b"), expected, "{parameter}");
+            assert_eq!(mode(&dynamic), expected, "{parameter}");
         }
         let mut new = options(&dir);
         new.replication
             .extra
             .insert("sslmode".to_owned(), "require".to_owned());
         server.take_local(new);
-        assert_eq!(mode("{}", "b"), "require");
+        assert_eq!(mode("{}"), "require");
     }
 }

@@ -4,6 +4,9 @@
 //!
 //! An out-of-range value is clamped, and a rejected parameter is omitted. Both are reported as
 //! conditions. Names that contain a dot belong to extensions and are not validated.
+//!
+//! A parameter that changes results is never omitted. A running server then keeps its previous value,
+//! and a stopped one does not start.
 
 use crate::conditions::{SETTING_IGNORED, SETTING_REJECTED};
 use crate::config_files::format::render;
@@ -11,7 +14,7 @@ use crate::process::error::Outcome;
 use crate::server::config_writers::ParameterProblems;
 use crate::server::redaction::without_values;
 use crate::server::{Postgres, files, server_binary};
-use crate::settings::units;
+use crate::settings::{results, units};
 use pgherd_state_file::names;
 use pgherd_types::{err, log_warning};
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,11 +84,27 @@ impl Postgres {
             return Ok(result.clone());
         }
         let mut problems = ParameterProblems::default();
-        let result = (usable(self, wanted, &mut problems)?, problems);
+        let mut accepted = usable(self, wanted, &mut problems)?;
+        let rejected = Vec::from_iter(
+            (wanted.clone().into_iter())
+                .filter(|(name, value)| is_required(name, value) && !accepted.contains_key(name)),
+        );
+        // A package can supply the value at any time.
+        let is_final = rejected.is_empty();
+        accepted.extend(rejected);
+        let result = (accepted, problems);
+        if !is_final {
+            return Ok(result);
+        }
         checked.push_front((key, result.clone()));
         checked.truncate(CHECKED_KEPT);
         Ok(result)
     }
+}
+
+/// An empty value stands for the default.
+fn is_required(name: &str, value: &str) -> bool {
+    results::PARAMETERS.contains(&name) && !value.is_empty()
 }
 
 /// The parameters, minus those that the server would reject. They are passed in a file because they
@@ -112,6 +131,13 @@ fn usable(
                         .invalid
                         .push(err!("setting parameter {name} to {limit}: {cause}"));
                     usable.insert(name, limit);
+                }
+                ParameterError::Refused(cause)
+                    if usable.get(&name).is_some_and(|it| is_required(&name, it)) =>
+                {
+                    let error = err!("PostgreSQL cannot start on this host: {cause}");
+                    problems.invalid.push(error.with_hint(results::hint(&name)));
+                    usable.remove(&name);
                 }
                 ParameterError::Beyond { cause, .. } | ParameterError::Refused(cause) => {
                     let list = match cause.starts_with("unrecognized configuration parameter") {

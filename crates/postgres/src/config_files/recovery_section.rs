@@ -199,7 +199,7 @@ fn primary_conninfo(
     needs_primary: bool,
     major_version: u32,
 ) -> String {
-    let options = server.options_for_source(&upstream.host, upstream.port);
+    let options = server.options_for_source();
     let credentials = &options.replication;
     let user = options.user_of(credentials);
     let mut parts = vec![pair("dbname", &options.database), pair("user", &user)];

@@ -4,6 +4,7 @@ use crate::config_files::access_files::{self, Replaced};
 use crate::config_files::{Recovery, Written, write_in_place};
 use crate::process::error::{Outcome, Tried};
 use crate::server::control_data::is_incomplete;
+use crate::server::redaction::without_token;
 use crate::server::session::Session;
 use crate::server::{Postgres, control_data};
 use crate::sql::queries;
@@ -150,7 +151,7 @@ async fn check_access(server: &Postgres, session: &Session, replaced: &[Replaced
             continue;
         };
         for (place, config_error) in &config_errors {
-            log::error!("{place}: {config_error}");
+            log::error!("{place}: {}", without_token(config_error));
         }
         if !access_files::put_back(server, replaced, &format!("{place}: {first_error}"))? {
             log_error!(

@@ -16,7 +16,7 @@ pub(crate) async fn query_source(
     from: &Upstream,
     texts: &[&str],
 ) -> Option<String> {
-    let options = server.options_for_source(&from.host, from.port);
+    let options = server.options_for_source();
     let address = Address::Tcp(from.host.clone(), from.port);
     let roles = [
         Some(&options.superuser),

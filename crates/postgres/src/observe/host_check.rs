@@ -14,6 +14,7 @@ use crate::config_files::cache_file;
 use crate::server::Postgres;
 use crate::server::session::{self, DATABASES, STATEMENT_TIMEOUT, Session};
 use crate::settings::options::PostgresOptions;
+use crate::settings::results;
 use crate::settings::server_config::ServerConfig;
 use database::{Defect, NEEDS, Need, OWN_LIBRARIES, Scan};
 use futures_util::{StreamExt, stream};
@@ -276,6 +277,16 @@ impl HostCheck {
             findings.push(Finding::new(kind, &defect.name, error_of(need, defect)));
             defects.insert(defect.name.clone());
         }
+        for parameter in &self.profile.rejected {
+            let name = format!("setting {parameter}");
+            let error = err!("this host rejects the configured value of {parameter}");
+            findings.push(Finding::new(
+                kind,
+                &name,
+                error.with_hint(results::hint(parameter)),
+            ));
+            defects.insert(name);
+        }
         for (database, Visit { scan, failure, .. }) in &self.databases {
             for (need, defect) in scan.defects() {
                 let error = err!("database {database}", source = error_of(need, defect));
@@ -327,7 +338,7 @@ async fn restart_hint(options: &PostgresOptions) -> Option<String> {
     Some(format!(
         "a package upgrade has replaced the binaries of the running server; run pgherd restart {} \
          --rolling",
-        shlex::try_quote(&options.scope).ok()?
+        pgherd_types::shell_word(&options.scope)
     ))
 }
 

@@ -81,7 +81,7 @@ impl<'a> LeaderWal<'a> {
         control: &OperationControl,
     ) -> Outcome<bool> {
         let (server, from) = (self.server, self.from);
-        let source = server.options_for_source(&from.host, from.port);
+        let source = server.options_for_source();
         let login = ToolLogin::write(server, from, PURPOSE, &source.replication, &[])?;
         let mut command = server.options.command("pg_receivewal");
         command.args(["--no-loop", "--no-sync", "--no-password", "--directory"]);

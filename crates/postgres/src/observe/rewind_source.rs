@@ -107,7 +107,7 @@ impl<'a> Source<'a> {
         from: &Upstream,
         purpose: &'static str,
     ) -> Outcome<Self> {
-        let options = server.options_for_source(&from.host, from.port);
+        let options = server.options_for_source();
         let credentials = options.rewind.as_ref().unwrap_or(&options.superuser);
         Ok(Self {
             server,

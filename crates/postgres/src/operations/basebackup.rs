@@ -164,7 +164,7 @@ fn run(
     control: &OperationControl,
 ) -> Outcome<()> {
     let settings = server.current();
-    let source = server.options_for_source(&from.host, from.port);
+    let source = server.options_for_source();
     let login = ToolLogin::write(
         server,
         from,

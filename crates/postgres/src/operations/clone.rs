@@ -375,7 +375,7 @@ fn connstring(server: &Postgres, from: &Upstream, user: &str) -> String {
         pair("host", &from.host),
         pair("port", &from.port.to_string()),
     ];
-    let options = server.options_for_source(&from.host, from.port);
+    let options = server.options_for_source();
     let mut extra = options.replication.extra.clone();
     extra.remove("sslpassword");
     for keyword in ["sslmode", "gssencmode", "channel_binding"] {

@@ -128,7 +128,7 @@ pub(super) async fn fetch_if_changed(
     known: Option<&WorkingSet>,
 ) -> Result<Option<WorkingSet>> {
     let unexpected = || err!("could not parse the result of a query");
-    let options = server.options_for_source(host, *port);
+    let options = server.options_for_source();
     let address = Address::Tcp(host.clone(), *port);
     let session = Session::open(&options, &address, LIST_TIMEOUT).await?;
     let facts = session.rows(FACTS, STATEMENT_TIMEOUT).await?;

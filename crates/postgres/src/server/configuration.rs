@@ -69,13 +69,11 @@ impl Postgres {
         self.configuration.local.load_full()
     }
 
-    /// The current options for a connection to another server. Their credentials verify a member's
-    /// issued certificate. The source of a standby cluster is no member, and has its own CA.
-    pub(crate) fn options_for_source(&self, host: &str, port: u16) -> Arc<PostgresOptions> {
+    /// The current options for a connection to another server. Their credentials verify its issued
+    /// certificate. The source of a standby cluster must have the same CA.
+    pub(crate) fn options_for_source(&self) -> Arc<PostgresOptions> {
         let (current, in_force) = (self.current(), self.configuration.read());
-        let section = in_force.merged.standby_cluster.as_ref();
-        let is_remote = section.is_some_and(|section| section.remote.is_at(host, port));
-        if current.tls.is_none() || is_remote {
+        if current.tls.is_none() {
             return current;
         }
         let mut options = PostgresOptions::clone(&current);

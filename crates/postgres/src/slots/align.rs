@@ -1,6 +1,7 @@
 //! Creates, drops and advances replication slots as requested by the coordinator. If one change
 //! fails, its error is reported for that slot, and the other changes are still applied.
 
+use super::consumer_reports::report_lost;
 use super::decoding_start::is_in_time;
 use super::logical_advance::{Advance, advance_logical};
 use super::sessions::Sessions;
@@ -9,7 +10,7 @@ use crate::process::error::Outcome;
 use crate::server::Postgres;
 use crate::server::session::{STATEMENT_TIMEOUT, Session, own_address};
 use crate::settings::libraries::{INSTALL_HINT, allow_hint};
-use crate::sql::slot_queries;
+use crate::sql::{kept_changes, slot_queries};
 use pgherd_process::task::spawn_blocking;
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{
@@ -29,14 +30,14 @@ pub async fn align(
     let mut report = SlotReport::default();
     if !target.claim.is_empty() {
         let claim = target.claim.clone();
-        update_managed(server, move |server| {
+        on_disk(server, move |server| {
             server.managed_slots.add(&server.state, &claim)
         })
         .await?;
     }
     if !target.release.is_empty() {
         let release = Vec::from_iter(target.release.clone());
-        update_managed(server, move |server| {
+        on_disk(server, move |server| {
             server.managed_slots.remove(&server.state, &release)
         })
         .await?;
@@ -147,7 +148,7 @@ async fn apply_change(
             slot_queries::drop_unused(session, name).await?;
             log::info!("dropped replication slot {name} ({what}): {cause}");
             let name = name.clone();
-            update_managed(server, move |server| {
+            on_disk(server, move |server| {
                 server.managed_slots.remove(&server.state, [&name])
             })
             .await
@@ -173,6 +174,13 @@ async fn apply_change(
                 decoding.database
             );
             Ok(())
+        }
+        SlotChange::StopConsumer { name } => {
+            kept_changes::occupy(sessions.of(None).await?, name).await?;
+            let name = name.clone();
+            on_disk(server, move |server| report_lost(server, &name))
+                .await
+                .map_err(ChangeError::Disk)
         }
         SlotChange::EnableFailover { name } => {
             let walsender =
@@ -226,7 +234,7 @@ async fn forget(
     let existing = async { slot_queries::names(sessions.of(None).await?).await };
     let existing = existing.await?;
     let gone: Vec<String> = names.difference(&existing).cloned().collect();
-    update_managed(server, move |server| {
+    on_disk(server, move |server| {
         server.managed_slots.remove(&server.state, &gone)
     })
     .await
@@ -236,14 +244,14 @@ async fn forget(
 /// interrupted.
 async fn save_name(server: &Arc<Postgres>, name: &str) -> Result<(), ChangeError> {
     let name = name.to_owned();
-    update_managed(server, move |server| {
+    on_disk(server, move |server| {
         server.managed_slots.add(&server.state, [&name])
     })
     .await
     .map_err(ChangeError::Disk)
 }
 
-async fn update_managed(
+async fn on_disk(
     server: &Arc<Postgres>,
     work: impl FnOnce(&Postgres) -> Outcome<()> + Send + 'static,
 ) -> Result<()> {
@@ -311,6 +319,7 @@ const fn verb(change: &SlotChange) -> &'static str {
     match change {
         SlotChange::Drop { .. } => "drop it",
         SlotChange::CreatePhysical { .. } | SlotChange::CreateLogical { .. } => "create it",
+        SlotChange::StopConsumer { .. } => "stop its consumer",
         SlotChange::EnableFailover { .. } => "set failover = true",
         SlotChange::Advance { .. } => "advance it",
     }

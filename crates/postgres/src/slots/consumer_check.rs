@@ -5,7 +5,7 @@
 //! slot shows this only until the new WAL has passed the position. The request stays visible in
 //! `pg_stat_activity`, so the first one after a promotion is compared with the switch point.
 //!
-//! In a synchronous mode the consumer is also stopped ([`consumer_stop`]).
+//! By default the consumer is also stopped ([`consumer_stop`]).
 
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
@@ -47,6 +47,8 @@ struct Primary {
     switch_point: Lsn,
     /// The processes that use a slot whose position is beyond the end of WAL.
     suspects: Vec<u32>,
+    /// The number of stopped consumers. The slot manager can add one.
+    stopped: usize,
 }
 
 impl Primary {
@@ -57,6 +59,7 @@ impl Primary {
         Some(Self {
             switch_point: last_switch.switch_lsn,
             suspects: beyond_wal.filter_map(|slot| slot.active_pid).collect(),
+            stopped: running.slots.iter().filter(|it| it.stops_consumer).count(),
         })
     }
 }
@@ -176,7 +179,7 @@ async fn check(
         };
         return Ok(is_pending);
     };
-    let guards = server.dynamic().settings.guards_consumers();
+    let guards = server.dynamic().settings.stops_consumers();
     let unreported = (stored.unchecked.iter()).filter(|it| !reports.contains_key(*it));
     let (kept, mut uncopied): (Vec<_>, Vec<_>) = unreported.partition(|it| stored.has_copy(it));
     progress.copied.extend(kept.iter().copied().cloned());

@@ -75,7 +75,7 @@ pub(super) fn is_reported(server: &Postgres, slot: &str) -> bool {
     report_dir(server).join(slot).try_exists().unwrap_or(true)
 }
 
-/// The report is saved before the slot is replaced, so no observation takes it for a user's slot.
+/// The report is saved before the slots are next changed, so this one is not taken for a user's.
 pub(crate) fn stops_consumer(server: &Postgres, slot: &SeenSlot) -> bool {
     slot.physical && slot.restart_lsn.is_none() && is_reported(server, &slot.name)
 }
@@ -96,12 +96,25 @@ pub(super) fn save(
     for (slot, text) in found {
         // A report without a mark would be taken for that of a dropped slot.
         Mark::Ahead.set_durably(server, slot)?;
-        let path = report_dir(server).join(slot);
-        make_parents(&path, server.options.run_as)?;
-        server.state.write(&path, &format!("{text}\n"))?;
+        write_report(server, slot, text)?;
         Mark::Unchecked.remove(server, slot)?;
     }
     Ok(())
+}
+
+/// Call this once a physical slot has taken the name.
+pub(super) fn report_lost(server: &Postgres, slot: &str) -> Outcome<()> {
+    let text = format!(
+        "the logical slot {slot} was lost in a failover, because this member had no copy of it, so \
+         its consumer would skip changes"
+    );
+    write_report(server, slot, &text)
+}
+
+fn write_report(server: &Postgres, slot: &str, text: &str) -> Outcome<()> {
+    let path = report_dir(server).join(slot);
+    make_parents(&path, server.options.run_as)?;
+    server.state.write(&path, &format!("{text}\n"))
 }
 
 pub(super) fn publish(server: &Postgres, reports: &Reports, stored: &Stored) {

@@ -66,6 +66,15 @@ pub(crate) async fn stop(session: &Session, slot: &str) -> Result<bool, SqlError
     (session.rows(&replace, STATEMENT_TIMEOUT).await).map(|_| true)
 }
 
+/// Takes the name of a lost slot in the same way.
+pub(crate) async fn occupy(session: &Session, slot: &str) -> Result<(), SqlError> {
+    let query = format!(
+        "SELECT pg_create_physical_replication_slot({})",
+        literal(slot)
+    );
+    session.rows(&query, STATEMENT_TIMEOUT).await.map(drop)
+}
+
 /// For the operator. In one statement, so that nothing else creates the slot in between.
 pub(crate) fn resume_statement(slot: &str) -> String {
     let copy = copy_of(slot);

@@ -26,7 +26,7 @@ pub(crate) async fn open(server: &Postgres) -> Result<Replication, SqlError> {
 
 async fn connect_to(server: &Postgres, address: &Address) -> Result<Replication, SqlError> {
     let options = match address {
-        Address::Tcp(host, port) => server.options_for_source(host, *port),
+        Address::Tcp(..) => server.options_for_source(),
         Address::Own(..) | Address::Socket(..) => server.current(),
     };
     let credentials = &options.replication;

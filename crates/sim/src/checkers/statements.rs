@@ -1,4 +1,4 @@
-//! A1 to A4: no member makes a claim that has been false for longer than news takes to arrive. The
+//! A1 to A5: no member makes a claim that has been false for longer than news takes to arrive. The
 //! truth comes from the ledger and the data directories alone.
 
 use crate::checkers::exemptions::Exemption;
@@ -25,6 +25,8 @@ pub enum Claim {
     Replica(usize),
     /// A4: "Writes fail".
     WritesFail,
+    /// A5: this node passes `/replica`, so it is not cut off from the primary's commits.
+    Connected(usize),
 }
 
 #[derive(Debug, Default)]
@@ -40,7 +42,7 @@ pub struct Statements {
 impl World {
     /// The claims to check now. Called after the clients have written.
     pub fn false_claims(&mut self) -> Vec<Claim> {
-        let replicas = (0..self.nodes.len()).map(Claim::Replica);
+        let replicas = (0..self.nodes.len()).flat_map(|n| [Claim::Replica(n), Claim::Connected(n)]);
         for claim in [Claim::NoDataLoss, Claim::Healthy, Claim::WritesFail]
             .into_iter()
             .chain(replicas)
@@ -52,7 +54,7 @@ impl World {
                 false => _ = false_since.entry(claim).or_insert(self.now),
             }
         }
-        let (now, news_ms) = (self.now, self.news_ms());
+        let (now, news_ms, ttl_ms) = (self.now, self.news_ms(), self.ms(self.setup.settings.ttl));
         let statements = &mut self.checks.statements;
         statements.commits = self.ledger.commits;
         if now < statements.queried_at + QUERY_INTERVAL_MS {
@@ -62,7 +64,11 @@ impl World {
         statements
             .about_commits
             .retain(|_, (_, last)| *last == previous);
-        let overdue = (statements.false_since.iter()).filter(|(_, since)| now > *since + news_ms);
+        let overdue = (statements.false_since.iter()).filter(|(claim, since)| match claim {
+            // One `ttl` for a failsafe acknowledgement or a connection to end, and one without evidence.
+            Claim::Connected(_) => now > *since + news_ms + 2 * ttl_ms,
+            _ => now > *since + news_ms,
+        });
         overdue.map(|(claim, _)| *claim).collect()
     }
 
@@ -81,6 +87,7 @@ impl World {
             Claim::Healthy => "A2: no commit has completed",
             Claim::WritesFail => "A4: commits have completed",
             Claim::Replica(_) => "A3: the node has had data from an abandoned timeline",
+            Claim::Connected(_) => "A5: the node has reached neither the DCS nor another node",
         };
         match self.statement_exemption(n, claim) {
             Some(exemption) => self.note_exemption(exemption),
@@ -114,6 +121,13 @@ impl World {
             Claim::Replica(n) => {
                 let both = data(n).zip(self.serving().and_then(data));
                 both.is_none_or(|(standby, primary)| standby.on_history_of(primary))
+            }
+            Claim::Connected(n) => {
+                let others = (0..self.nodes.len()).filter(|m| *m != n).map(End::Node);
+                let mut ends = others.chain([End::Etcd]);
+                self.nodes[n].me.tags.nostream
+                    || self.config.standby_cluster
+                    || ends.any(|other| self.net.both(End::Node(n), other))
             }
         }
     }

@@ -28,7 +28,8 @@ pub(crate) fn begin(cluster: &Cluster, confirm: bool, machines: &Machines) -> Re
     {
         bail!(
             "{name} is not a healthy voter of the store",
-            hint = "start it, or run pgherd member remove {name}"
+            hint = "start it, or run pgherd member remove {}",
+            pgherd_types::shell_word(name)
         );
     }
     if let Some(name) = machines.unreachable_agents.first() {

@@ -63,6 +63,7 @@ fn steps(case: Case, slots: Vec<SeenSlot>) -> Vec<String> {
         SlotChange::CreateLogical { name, failover, .. } => {
             format!("make logical {name} {failover}")
         }
+        SlotChange::StopConsumer { name } => format!("stop the consumer of {name}"),
         SlotChange::EnableFailover { name } => format!("enable failover of {name}"),
         SlotChange::Advance {
             name,
@@ -536,4 +537,16 @@ fn only_the_slot_that_stops_a_consumer_is_exempt_from_drop_unknown_slots() {
     let is_dropped = |slots| steps(case(), slots).iter().any(|it| it.contains("feed"));
     assert!(is_dropped(unreserved(false)));
     assert!(!is_dropped(unreserved(true)));
+}
+
+#[test]
+fn a_permanent_slot_that_a_failover_has_lost_is_not_created_again() {
+    let lost = |stops_consumers| {
+        let case = with_cdc(primary()).with_view(move |v| {
+            v.settings.slots.stops_consumers = stops_consumers;
+            v.slots.expected.insert("cdc".into());
+        });
+        steps(case, Vec::new()).contains(&"stop the consumer of cdc".to_owned())
+    };
+    assert!(lost(true) && !lost(false));
 }

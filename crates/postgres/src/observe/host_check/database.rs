@@ -4,6 +4,7 @@ use crate::config_files::preloaded;
 use crate::data_dir::cluster_id;
 use crate::server::session::{STATEMENT_TIMEOUT, Session};
 use crate::settings::options::PostgresOptions;
+use crate::settings::results;
 use parking_lot::Mutex;
 use pgherd_sql_client::connection::Address;
 use pgherd_sql_client::error::{SqlError, within};
@@ -142,12 +143,16 @@ async fn test(
 }
 
 fn unusable([kind, name, _]: &Need, cause: SqlError) -> Defect {
+    let hint = match kind.as_str() {
+        "setting" => results::hint(name),
+        _ => INSTALL_HINT,
+    };
     Defect {
         name: format!("{kind} {name}"),
         error: err!(
             "the {kind} {name} cannot be used",
             source = cause,
-            hint = "{INSTALL_HINT}"
+            hint = "{hint}"
         ),
     }
 }

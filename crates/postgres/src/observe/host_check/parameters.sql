@@ -8,14 +8,11 @@ WITH files AS (
       THEN coalesce(files.setting, boot_val)
       ELSE reset_val END AS value
   FROM pg_settings AS s LEFT JOIN files ON files.name = lower(s.name)
-  WHERE lower(s.name) IN ('array_nulls', 'backslash_quote', 'bytea_output', 'datestyle',
-    'default_table_access_method', 'default_tablespace', 'default_text_search_config',
-    'default_transaction_isolation', 'default_transaction_read_only', 'extra_float_digits',
-    'intervalstyle', 'lc_monetary', 'lc_numeric', 'lc_time', 'lo_compat_privileges',
-    'local_preload_libraries', 'row_security', 'search_path', 'session_preload_libraries',
-    'session_replication_role', 'shared_preload_libraries', 'ssl', 'ssl_min_protocol_version',
-    'standard_conforming_strings', 'timezone', 'timezone_abbreviations', 'transform_null_equals',
-    'xmlbinary', 'xmloption', 'statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout',
+  WHERE lower(s.name) = ANY ('{$1}') OR lower(s.name) IN ('default_table_access_method',
+    'default_tablespace', 'default_transaction_read_only', 'extra_float_digits',
+    'lo_compat_privileges', 'local_preload_libraries', 'session_preload_libraries',
+    'shared_preload_libraries', 'ssl', 'ssl_min_protocol_version',
+    'statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout',
     'idle_session_timeout', 'transaction_timeout')
 )
 SELECT name, spellings[1] FROM compared, LATERAL (SELECT ARRAY(

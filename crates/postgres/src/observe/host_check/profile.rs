@@ -2,6 +2,7 @@
 
 use crate::server::session::{STATEMENT_TIMEOUT, Session};
 use crate::settings::options::PostgresOptions;
+use crate::settings::results;
 use pgherd_process::task::spawn_blocking;
 use pgherd_sql_client::error::SqlError;
 use std::collections::BTreeMap;
@@ -11,6 +12,7 @@ const NAMES_MAX: usize = 50;
 const VALUE_CHARS_MAX: usize = 200;
 const CERTIFICATE: &str =
     "SELECT current_setting('ssl_cert_file') WHERE current_setting('ssl')::bool";
+const REJECTED: &str = "SELECT DISTINCT lower(name) FROM pg_file_settings WHERE error IS NOT NULL";
 const DIRECTORIES: &str = "SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR' \
     UNION SELECT setting || '/tsearch_data' FROM pg_config WHERE name = 'SHAREDIR' \
     UNION SELECT unnest(string_to_array(current_setting('dynamic_library_path'), ':')) ORDER BY 1";
@@ -25,6 +27,8 @@ const OTHER_PATHS: [&str; 4] = [
 pub(super) struct Profile {
     loaded_at: Vec<String>,
     pub parameters: BTreeMap<String, String>,
+    /// The parameters that change results, and whose configured value the server has not applied.
+    pub rejected: Vec<String>,
     pub certificate_names: BTreeMap<String, bool>,
     /// A change of one of these repeats the check.
     pub watched: Vec<PathBuf>,
@@ -42,6 +46,8 @@ impl Profile {
             return Ok(());
         }
         self.parameters = parameters(session).await?;
+        self.rejected = session.column(REJECTED).await?;
+        (self.rejected).retain(|it| results::PARAMETERS.contains(&it.as_str()));
         let directories = session.column(DIRECTORIES).await?;
         let paths = directories.iter().map(String::as_str).chain(OTHER_PATHS);
         self.watched = paths.map(|it| options.data_dir.join(it)).collect();
@@ -67,8 +73,8 @@ impl Profile {
 
 /// The parameters that affect applications and do not have their default value.
 pub(super) async fn parameters(session: &Session) -> Result<BTreeMap<String, String>, SqlError> {
-    let query = include_str!("parameters.sql");
-    let rows = session.rows(query, STATEMENT_TIMEOUT).await?;
+    let query = include_str!("parameters.sql").replace("$1", &results::PARAMETERS.join(","));
+    let rows = session.rows(&query, STATEMENT_TIMEOUT).await?;
     let values = rows.iter().filter_map(|it| it.get(0).zip(it.get(1)));
     let shortened = |value: &str| value.chars().take(VALUE_CHARS_MAX).collect();
     Ok(values

@@ -2,7 +2,7 @@
 
 use super::{Finding, Inputs, Replication};
 use crate::conditions::{FILE_INVALID, REPLICATION_NOT_ALLOWED};
-use crate::config_files::access_files::without_option_value;
+use crate::server::redaction::without_token;
 use crate::sql::server_facts::{AccessRule, ServerFacts};
 use pgherd_types::err;
 use std::net::IpAddr;
@@ -12,7 +12,7 @@ pub(super) const REPLICATION: &str = "replication";
 
 pub(super) fn errors(facts: &ServerFacts) -> Option<Finding> {
     let error = facts.access_error.as_ref()?;
-    let text = err!("pg_hba.conf is invalid: {}", without_option_value(error));
+    let text = err!("pg_hba.conf is invalid: {}", without_token(error));
     Some(Finding::new(&FILE_INVALID, "pg_hba.conf", text))
 }
 
