@@ -1,6 +1,6 @@
 # Generated from config/helm by scripts/manifests.
-# The agent's permissions. With `use_endpoints: true`, replace `configmaps` with `endpoints`, and
-# also allow `create` on `services`.
+# The agent's permissions. With `use_endpoints: true`, replace `configmaps` with `endpoints` and
+# demo-leader with demo, and also allow `create` on `services`.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -11,13 +11,42 @@ kind: Role
 metadata:
   name: demo
 rules:
+  # RBAC cannot restrict a list by label, or a creation by name.
   - apiGroups: [""]
     resources: [pods]
-    verbs: [get, list, watch, patch]
-  # Only `pgherd remove` uses `deletecollection`.
+    verbs: [list, watch]
   - apiGroups: [""]
     resources: [configmaps]
-    verbs: [get, list, watch, patch, create, deletecollection]
+    verbs: [list, watch, create]
+  - apiGroups: [""]
+    resources: [configmaps]
+    verbs: [get, patch]
+    resourceNames:
+      - demo-leader
+      - demo-config
+      - demo-sync
+      - demo-failover
+  # The spare names are for `kubectl scale`, and for Pods that are being removed.
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [get, patch]
+    resourceNames:
+      - demo-0
+      - demo-1
+      - demo-2
+      - demo-3
+      - demo-4
+      - demo-5
+      - demo-6
+      - demo-7
+      - demo-8
+      - demo-9
+      - demo-10
+      - demo-11
+      - demo-12
+      - demo-13
+      - demo-14
+      - demo-15
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -202,7 +202,7 @@ class Pod(Node):
 
 
 class PodCluster(Cluster):
-    """Agents and clients have only the rights of the Role in config/kubernetes.
+    """Agents and clients have only rights that the operators for Patroni grant.
 
     The clients run outside the Pods, and use a kubeconfig file.
     """
@@ -230,9 +230,11 @@ class PodCluster(Cluster):
 
     def create_objects(self) -> None:
         for manifest in manifests("rbac"):
-            if manifest["kind"] == "Role" and self.kind == "endpoints":
-                manifest["rules"][1]["resources"] = ["endpoints"]
-                manifest["rules"].append({"apiGroups": [""], "resources": ["services"], "verbs": ["create"]})
+            if manifest["kind"] == "Role":
+                common = ["get", "list", "watch", "patch"]
+                rights = {"pods": common, self.kind: [*common, "create", "deletecollection"]}
+                rights |= {"services": ["create"]} if self.kind == "endpoints" else {}
+                manifest["rules"] = [{"apiGroups": [""], "resources": [resource], "verbs": verbs} for resource, verbs in rights.items()]
             self.namespace.create(manifest)
         for node in self.pods:
             node.create()

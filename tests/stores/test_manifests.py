@@ -14,7 +14,7 @@ from psycopg.conninfo import make_conninfo
 from harness.clients import query_value
 from harness.config import PASSWORD
 from harness.init_cluster import MEMORY, InitCluster
-from harness.kubernetes import Namespace, manifests
+from harness.kubernetes import Namespace, Pod, manifests
 from harness.network import Network
 from harness.paths import REPOSITORY
 from harness.processes import unprivileged
@@ -57,8 +57,25 @@ def container_environment(container, fields, secret):
     return environment
 
 
-class SampleCluster(KubernetesCluster):
+class StatefulSetPod(Pod):
+    def __init__(self, cluster, name, product, host):
+        super().__init__(cluster, f"demo-{int(name.removeprefix('n')) - 1}", product, host)
+
+
+class RoleCluster(KubernetesCluster):
+    """Agents and clients have only the rights of the chart's Role."""
+
     scope = "demo"
+    node_type = StatefulSetPod
+
+    def create_objects(self):
+        for document in manifests("rbac"):
+            self.namespace.create(document)
+        for pod in self.pods:
+            pod.create()
+
+
+class SampleCluster(RoleCluster):
 
     def render(self):
         return manifests()
@@ -107,10 +124,46 @@ class ChartCluster(SampleCluster):
 class TestManifests:
     store = "configmaps"
 
-    def test_role_has_only_the_rights_that_operators_grant(self):
-        rights = {resource: set(rule["verbs"]) for rule in find(manifests(), "Role")["rules"] for resource in rule["resources"]}
-        common = {"get", "list", "watch", "patch"}
-        assert rights == {"pods": common, "configmaps": common | {"create", "deletecollection"}}
+    @pytest.mark.smoke
+    def test_the_role_can_change_only_the_objects_of_its_cluster(self, class_dir, server, pgherd, patroni):
+        cluster = RoleCluster(class_dir / "neighbors", server, pgherd, patroni, products=[pgherd])
+        namespace = cluster.namespace
+        account = server.client({"Authorization": f"Bearer {cluster.token}", "Content-Type": "application/merge-patch+json"})
+        # kubectl scale does not update the Role.
+        own = ["pods/demo-15", *(f"configmaps/demo-{name}" for name in ("leader", "config", "sync", "failover"))]
+        others = ["pods/other-0", "pods/demo-1-0", "configmaps/other-leader", "configmaps/other-config", "configmaps/demo-pgherd"]
+        for kind, name in (path.split("/") for path in own + others):
+            content = {"kind": "Pod", "spec": {"serviceAccountName": "demo", "containers": [{"name": "postgres", "image": "unused"}]}}
+            namespace.create({"apiVersion": "v1", "metadata": {"name": name}} | (content if kind == "pods" else {"kind": "ConfigMap"}))
+
+        def patch(path):
+            return account.request("PATCH", namespace.path(path), {"metadata": {"annotations": {"changed": "yes"}}}).status
+
+        wait_until("the Role is in effect", lambda: patch("pods/demo-0") == 200)
+        assert {path: patch(path) for path in own + others} == dict.fromkeys(own, 200) | dict.fromkeys(others, 403)
+        for path in ("configmaps/other-leader", "configmaps?fieldSelector=metadata.name%3Dother-leader"):
+            account.request("DELETE", namespace.path(path)).expect(403)
+
+    def test_the_role_suffices_for_a_switchover_and_a_configuration_change(self, class_dir, server, pgherd, patroni):
+        denied = server.forbidden_requests()
+        with RoleCluster(class_dir / "role", server, pgherd, patroni, products=[pgherd] * 2) as cluster:
+            cluster.bootstrap()
+            cluster.run("pgherd", "edit-config", "-s", "synchronous_mode=true", "--force")
+            standby = cluster.wait_for_synchronous_standby()
+            cluster.run("pgherd", "switchover", "--candidate", standby.name, "--force")
+            cluster.wait_settled(standby)
+            wait_until("the labels follow", lambda: cluster.assert_published(standby) or True)
+        assert server.forbidden_requests() == denied
+
+    def test_the_role_includes_the_pods_that_an_upgrade_adds_or_removes(self, server):
+        def pods(documents):
+            return {name for rule in find(documents, "Role")["rules"] if rule["resources"] == ["pods"] for name in rule.get("resourceNames", [])}
+
+        namespace = Namespace(server, "large")
+        documents = chart(namespace.name, "replicas=20")
+        for document in (find(documents, "StatefulSet"), find(documents, "Secret", "demo-passwords")):
+            namespace.create(document)
+        assert pods(documents) == pods(chart(namespace.name, "replicas=3", server)) == {f"demo-{number}" for number in range(20)}
 
     def test_state_directory_is_on_the_volume(self):
         spec = find(manifests(), "StatefulSet")["spec"]
@@ -121,6 +174,7 @@ class TestManifests:
 
     def test_pod_becomes_the_primary(self, class_dir, server, pgherd, patroni):
         with SampleCluster(class_dir / "sample", server, pgherd, patroni, products=[pgherd]) as cluster:
+            denied = server.forbidden_requests()
             pod = cluster.start_pod(pgherd)
             selectors = {service["metadata"]["name"]: service["spec"]["selector"] for service in manifests("services")}
 
@@ -129,7 +183,7 @@ class TestManifests:
 
             wait_until("the Services select the primary", lambda: selecting_services() == {"demo-primary", "demo-pods"})
             assert cluster.leader() is pod
-            assert server.forbidden_requests() == set()
+            assert server.forbidden_requests() == denied
 
     @pytest.mark.smoke
     def test_the_chart_creates_what_init_does(self, class_dir, server, pgherd, patroni):

@@ -1,5 +1,5 @@
-# The agent's permissions. With `use_endpoints: true`, replace `configmaps` with `endpoints`, and
-# also allow `create` on `services`.
+# The agent's permissions. With `use_endpoints: true`, replace `configmaps` with `endpoints` and
+# {{ .Release.Name }}-leader with {{ .Release.Name }}, and also allow `create` on `services`.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -10,13 +10,29 @@ kind: Role
 metadata:
   name: {{ .Release.Name }}
 rules:
+  # RBAC cannot restrict a list by label, or a creation by name.
   - apiGroups: [""]
     resources: [pods]
-    verbs: [get, list, watch, patch]
-  # Only `pgherd remove` uses `deletecollection`.
+    verbs: [list, watch]
   - apiGroups: [""]
     resources: [configmaps]
-    verbs: [get, list, watch, patch, create, deletecollection]
+    verbs: [list, watch, create]
+  - apiGroups: [""]
+    resources: [configmaps]
+    verbs: [get, patch]
+    resourceNames:
+      {{- range list "leader" "config" "sync" "failover" }}
+      - {{ $.Release.Name }}-{{ . }}
+      {{- end }}
+  # The spare names are for `kubectl scale`, and for Pods that are being removed.
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [get, patch]
+    resourceNames:
+      {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "spec" "replicas" 0 }}
+      {{- range max 16 .Values.replicas $running | int | until }}
+      - {{ $.Release.Name }}-{{ . }}
+      {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
