@@ -48,13 +48,19 @@ getent passwd postgres >/dev/null ||
 [ -d /var/lib/pgsql ] || install -d -o postgres -g postgres -m 700 /var/lib/pgsql
 
 %post
-if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
+if [ -d /run/systemd/system ]; then
+    systemctl daemon-reload || :
+    # For a running instance, this only starts the proxy of pgherd-generator.
+    systemctl list-units --plain --no-legend --state=active 'pgherd@*.service' 'pgherd-witness@*.service' | cut -d ' ' -f 1 |
+        xargs --no-run-if-empty systemctl start --no-block --job-mode=fail || :
+fi
 
 %preun
 # An upgrade does not stop the agent. On removal, the agent shuts down PostgreSQL cleanly and
 # releases the leader lock.
 if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
-    systemctl --no-reload disable --now pgherd.service pgherd-witness.service || :
+    # These refuse a stop if they are unused.
+    systemctl --no-reload disable --now pgherd.service pgherd-witness.service 2>/dev/null || :
     systemctl --no-reload disable pgherd@.service pgherd-witness@.service || :
     systemctl stop 'pgherd@*.service' 'pgherd-witness@*.service' || :
 fi
