@@ -104,7 +104,7 @@ GATE = (
         "backups.test_recovery_with_another_tool[pgBackRest]",
     ),
     system("hosts.patroni", "patroni"),
-    system("hosts.ansible-clusters", "ansible.test_two_production_clusters"),
+    system("hosts.ansible-clusters", "ansible.test_two_production_clusters", "ansible.test_a_changed_variable_fails_until_it_is_in_effect"),
     system("hosts.ansible", "ansible.test_a_witness_a_failed_run_and_a_reinstalled_first_member"),
     Part("packages.portable", {"PART": "portable"}, Share.CORE),
     Part("packages.debian", {"PART": "debian"}, Share.CORE),

@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+import psycopg
 import pytest
 import yaml
 from psycopg.conninfo import make_conninfo
@@ -140,6 +141,44 @@ def test_a_witness_a_failed_run_and_a_reinstalled_first_member(ansible: ControlN
     repack(checkout, "999", scratch_dir / "pgherd_999.deb")
     ansible.publish(scratch_dir / "pgherd_999.deb")
     assert_upgrade_keeps_and_removal_stops(witness, "pgherd-witness")
+
+
+def test_a_changed_variable_fails_until_it_is_in_effect(ansible: ControlNode, new_server: NewServer) -> None:
+    server = ansible.provision(new_server(1))
+    ansible.inventory["pgherd"]["children"]["databases"]["hosts"] = {"pg1": {"ansible_host": server.address}}
+    options = {"allow": ["10.0.0.0/25", "10.0.0.128/25"], "memory": "512MB", "host_name": "old.example", "backup": "/mnt/backup/shop"}
+    cluster = {"members": ["pg1"], "options": options, "secrets": {"PGHERD_BACKUP_PASSPHRASE": PASSPHRASE}}
+    ansible.variables["pgherd_clusters"] = {"shop": cluster}
+    ansible.apply()
+    dsn = f"host={server.address} user=unknown password=wrong"
+    with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
+        psycopg.connect(dsn)
+
+    applied = {"allow": ["10.0.0.0/25", "10.1.0.0/16"], "memory": "1GB", "host_name": ["new.example"], "without_standby": "wait", "tolerate_stalls": 30}
+    reverted = {"port": 5440, "rest_port": 8020, "store_port": 2400, "data_dir": "/data", "store_dir": "/store", "bin_dir": "/opt/bin", "async": True}
+    reverted |= {"virtual_ip": "10.0.0.10", "database": "shop", "backup": "/mnt/backup/new", "from_backup": "/mnt/backup/old", "alow": "10.2.0.0/16"}
+    cluster |= {"options": applied | reverted, "secrets": {"PGHERD_BACKUP_PASSPHRASE": "more of the backups"}}
+    ansible.variables |= {"pgherd_site": "dc1", "pgherd_address": "10.0.0.7"}
+    run = ansible.run()
+    assert run.status != 0, run.recap
+    hints = set(re.findall(r'"shop, (\w+): .*?; hint: (.*)",', run.output))
+    assert {name for name, _ in hints} == {*applied, *reverted, "PGHERD_BACKUP_PASSPHRASE", "pgherd_site", "pgherd_address"}, run.output[-5000:]
+    assert_no_secret(run, [server])
+
+    for name, hint in hints:
+        if name in applied and hint.startswith("run "):
+            server.check(hint.removeprefix("run "))
+    server.check("sed -i 's/old.example/new.example/; s/shared_buffers: .*/shared_buffers: 256MB/; $a site: dc1' /etc/pgherd/shop.yml")
+    server.check("systemctl restart pgherd@shop")
+    cluster |= {"options": options | applied | {"port": 5440}, "secrets": {"PGHERD_BACKUP_PASSPHRASE": PASSPHRASE}, "unmanaged": ["port"]}
+    del ansible.variables["pgherd_address"]
+    assert not changed_hosts(ansible.apply())
+    with pytest.raises(psycopg.OperationalError, match="pg_hba.conf rejects"):
+        psycopg.connect(dsn)
+
+    cluster["options"] = {"without_standby": "continue"}
+    run = ansible.run("--check")
+    assert set(re.findall(r'"shop, (\w+): ', run.output)) == {"allow", "host_name", "backup", "tolerate_stalls", "without_standby"}, run.output[-5000:]
 
 
 def client(scope: str) -> str:

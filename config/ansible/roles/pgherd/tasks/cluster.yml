@@ -45,7 +45,7 @@
   retries: "{{ pgherd_retries }}"
   delay: 2
   changed_when: false
-  when: not pgherd_is_witness
+  when: not pgherd_is_witness and not ansible_check_mode
 
 - name: Wait until the witness votes
   ansible.builtin.command:
@@ -57,4 +57,8 @@
   retries: "{{ pgherd_retries }}"
   delay: 2
   changed_when: false
-  when: pgherd_is_witness
+  when: pgherd_is_witness and not ansible_check_mode
+
+- name: Compare the inventory with the cluster
+  ansible.builtin.import_tasks: compare.yml
+  when: pgherd_state.has_file or not ansible_check_mode

@@ -9,8 +9,11 @@
 
 - name: Run pgherd init --join
   ansible.builtin.command:
-    argv: "{{ pgherd_init + ['--join'] }}"
+    argv: "{{ pgherd_init + ['--join'] + (['--bin-dir', pgherd_bin_dir] if pgherd_bin_dir else []) }}"
     stdin: "{{ pgherd_token.stdout }}"
+  vars:
+    # The token does not carry this option.
+    pgherd_bin_dir: "{{ pgherd_cluster.options.bin_dir | default('') }}"
   register: pgherd_joined
   changed_when: pgherd_joined.rc == 0
   failed_when: false

@@ -15,9 +15,22 @@
   ansible.builtin.import_tasks: dnf.yml
   when: ansible_facts.pkg_mgr != 'apt'
 
+- name: Reset the list of differences
+  ansible.builtin.set_fact:
+    pgherd_unapplied: []
+
 # Ansible logs the items of a loop, so they are only the names.
 - name: Set up each cluster
   ansible.builtin.include_tasks: cluster.yml
   loop: "{{ pgherd_clusters | list }}"
   loop_control: {loop_var: pgherd_scope}
   when: inventory_hostname in pgherd_machines
+
+# At the end, so that a difference prevents neither another cluster nor a new member.
+- name: Check that the clusters match the inventory
+  ansible.builtin.assert:
+    that: pgherd_unapplied | length == 0
+    fail_msg: >-
+      {{ ['The role does not reconfigure an existing cluster, and these variables are NOT in effect:'] + pgherd_unapplied
+         + ['If the cluster is correct, change the inventory, or list the variable in the key unmanaged of that cluster.'] }}
+    quiet: true

@@ -1,5 +1,5 @@
 - name: Enable and start the service
   ansible.builtin.systemd_service:
-    name: "{{ 'pgherd-witness' if pgherd_is_witness else 'pgherd' }}@{{ pgherd_scope }}.service"
+    name: "{{ pgherd_unit }}.service"
     enabled: true
     state: started

@@ -12,3 +12,10 @@ pgherd_client: [runuser, -u, postgres, --, pgherd, -c, "{{ pgherd_file }}"]
 pgherd_init: "{{ ['pgherd', 'init', pgherd_file, '--name', inventory_hostname] + (['--site', pgherd_site] if pgherd_site else []) }}"
 # Only of the machines that are reachable and within --limit.
 pgherd_states: "{{ pgherd_machines | select('in', ansible_play_batch) | map('extract', hostvars, 'pgherd_state') }}"
+pgherd_unit: "{{ 'pgherd-witness' if pgherd_is_witness else 'pgherd' }}@{{ pgherd_scope }}"
+# Also of the members outside this run, for which the role's defaults are not available.
+pgherd_member_hosts: >-
+  {{ (pgherd_cluster.members | map('extract', hostvars) | map(attribute='pgherd_address', default='') | select
+      + pgherd_cluster.members | map('extract', hostvars) | map(attribute='ansible_host', default='') | select
+      + pgherd_cluster.members | reject('in', ansible_play_batch)
+      + pgherd_states | map(attribute='entry') | map('split', '=') | map('last')) | map('pgherd_host') | unique }}
