@@ -6,7 +6,7 @@
 //! - Executing a step: `dispatch`, `lock`, `early`, `desired`, `publish`.
 //! - Requests and configuration: `requests`, `lasting_requests`, `explain`, `config`.
 //! - Conditions: `conditions`, `shared_addresses`, `slow_network`, `unguarded_consumers`.
-//! - The log: `reason_log`, `failover_log`, `sync_log`, `slot_log`, `pooler_log`.
+//! - The log: `reason_log`, `failover_log`, `sync_log`, `slot_log`, `read_log`, `pooler_log`.
 
 mod conditions;
 mod config;

@@ -109,7 +109,12 @@ fn an_untrusted_etcd_is_used_only_if_the_verification_is_disabled() {
     let list_with = |key: &str| {
         let changed = text.replace("  cacert:", &format!("  {key}\n  # cacert:"));
         std::fs::write(node.config(), changed).expect("write the configuration");
-        let output = node.command().arg("-c").arg(node.config()).arg("list").output();
+        let output = node
+            .command()
+            .arg("-c")
+            .arg(node.config())
+            .arg("list")
+            .output();
         String::from_utf8_lossy(&output.expect("run pgherd list").stderr).into_owned()
     };
     for key in ["", "verify_hostname: false"] {

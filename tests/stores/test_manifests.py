@@ -214,6 +214,15 @@ class TestManifests:
         with pytest.raises(AssertionError, match="withoutStandby"):
             strictness("replicas=2")
 
+    @pytest.mark.smoke
+    @pytest.mark.parametrize("section", ["backup", "fromBackup"])
+    def test_secrets_of_a_repository_stay_out_of_the_config_map(self, section):
+        repository = f"{section}.repository=s3://bucket/demo,{section}.options."
+        assert find(chart("default", f"{repository}repo1-s3-key-type=auto"), "ConfigMap", "demo-pgherd")
+        for option in ["repo1-cipher-pass", "repo1-s3-key-secret", "repo2-s3-token", "repo1-azure-key"]:
+            with pytest.raises(AssertionError, match="backupSecret"):
+                chart("default", f"{repository}{option}=secret")
+
     def test_an_upgrade_keeps_the_mode_unless_the_new_size_needs_a_choice(self, server):
         def hooks(number, running, dynamic, values):
             """Of the Job that applies `withoutStandby`; None if the upgrade is refused."""

@@ -50,6 +50,16 @@ min_wal_size: {{ div $wal 8 | max 80 }}MB
 {{- end }}
 {{- end }}
 
+{{/* The given `backup` or `fromBackup` as JSON. Refuses pgBackRest's secret options, because other clusters can read a ConfigMap. */}}
+{{- define "pgherd.repository" -}}
+{{- range $name, $_ := .options }}
+{{- if regexMatch "-(cipher-pass|s3-key-secret|s3-token|s3-sse-customer-key|azure-key|passphrase)$" $name }}
+{{- fail (printf "the option %s is a secret, and would be stored in a ConfigMap that every cluster of the namespace can read; hint: put it into the Secret that backupSecret names, as PGBACKREST_%s" $name (upper $name | replace "-" "_")) }}
+{{- end }}
+{{- end }}
+{{- toJson . }}
+{{- end }}
+
 {{/* The configuration file up to `bootstrap.dcs`. A change of this part replaces the Pods. */}}
 {{- define "pgherd.configuration" -}}
 kubernetes:
@@ -95,11 +105,11 @@ postgresql:
 watchdog:
   mode: "off"
 {{- with .Values.backup }}
-backup: {{ toJson . }}
+backup: {{ include "pgherd.repository" . }}
 {{- end }}
 bootstrap:
   {{- with .Values.fromBackup }}
-  from_backup: {{ toJson . }}
+  from_backup: {{ include "pgherd.repository" . }}
   {{- else }}
   initdb:
     - encoding: UTF8

@@ -167,7 +167,13 @@ pub fn read(text: &str, before: &DynamicConfig, all_pgherd: bool) -> Result<Chec
         section.report_unknown_except_methods(&config.postgresql.replica_methods);
     }
     document.report_unknown();
-    timings::correct(&mut config.settings, all_pgherd, &diagnostics);
+    let has_intervals = document.first(&["loop_wait", "retry_timeout"]).is_some();
+    timings::correct(
+        &mut config.settings,
+        all_pgherd,
+        has_intervals,
+        &diagnostics,
+    );
     let [warnings, config_errors, ineffective] = diagnostics.end();
     Ok(Checked {
         config,

@@ -11,7 +11,13 @@ pub(crate) const PATRONI_TTL_MIN: u64 = 20;
 pub(crate) const PATRONI_RETRY_TIMEOUT_MIN: u64 = 3;
 pub(crate) const LOOP_WAIT_MIN: u64 = 1;
 
-pub(crate) fn correct(settings: &mut Settings, all_pgherd: bool, diagnostics: &Diagnostics) {
+/// `has_intervals` if the configuration sets `loop_wait` or `retry_timeout`. Their defaults may shrink.
+pub(crate) fn correct(
+    settings: &mut Settings,
+    all_pgherd: bool,
+    has_intervals: bool,
+    diagnostics: &Diagnostics,
+) {
     let (ttl_min, retry_min) = match all_pgherd {
         true => (3, 1),
         false => (PATRONI_TTL_MIN, PATRONI_RETRY_TIMEOUT_MIN),
@@ -43,13 +49,17 @@ pub(crate) fn correct(settings: &mut Settings, all_pgherd: bool, diagnostics: &D
     } else {
         settings.loop_wait = Duration::from_secs(ttl - 2 * retry);
     }
-    diagnostics.ineffective(err!(
+    let violation = err!(
         "Violated the rule \"loop_wait + 2*retry_timeout <= ttl\", where ttl={ttl}: \
          loop_wait={loop_wait} and retry_timeout={retry} are used as loop_wait={} and \
          retry_timeout={}",
         settings.loop_wait.as_secs(),
         settings.retry_timeout.as_secs()
-    ));
+    );
+    match has_intervals {
+        true => diagnostics.ineffective(violation),
+        false => diagnostics.warn(violation),
+    }
 }
 
 /// Raises a value to its minimum, as Patroni does. A duration with a unit that amounts to zero,

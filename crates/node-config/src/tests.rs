@@ -223,9 +223,9 @@ fn watchdog_modes_accept_patroni_spellings() {
             "{line}: {warnings:?}"
         );
     }
-    let (watchdog, warnings) =
-        read("watchdog: {mode: sometimes, driver: testing, device: /x, safety_margin: -1}")
-            .unwrap();
+    assert!(read("watchdog: {mode: requird}").is_err());
+    let (watchdog, _) =
+        read("watchdog: {mode: 'off', driver: testing, device: /x, safety_margin: -1}").unwrap();
     assert_eq!(
         (watchdog.mode, watchdog.driver),
         (WatchdogMode::Off, WatchdogDriver::Testing)
@@ -233,12 +233,6 @@ fn watchdog_modes_accept_patroni_spellings() {
     assert_eq!(
         (watchdog.device.to_str(), watchdog.safety_margin_s),
         (Some("/x"), None)
-    );
-    assert!(
-        warnings
-            .iter()
-            .any(|w| w.to_string().contains("watchdog.mode: ")),
-        "{warnings:?}"
     );
     for (line, message) in [
         (

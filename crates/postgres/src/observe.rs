@@ -72,10 +72,10 @@ use crate::observe::wal_timeline::timeline_of;
 use crate::observe::without_login::WalEndSearch;
 use crate::server::control_data::{major_version, starts_in_recovery};
 use crate::server::known_wal_end::WalEnd;
+use crate::server::reported_consumers;
 use crate::server::session::Session;
 use crate::server::standby_names::Moment;
 use crate::server::{Postgres, accept};
-use crate::slots::consumer_reports;
 use crate::sql::replication::{self, Replication};
 use crate::sql::{pending_restart, queries, refusal};
 use parking_lot::Mutex;
@@ -379,7 +379,7 @@ impl Observer {
         running.stuck_write = self.stuck_writes.observe(writes(&row), boottime());
         for slot in &mut running.slots {
             slot.managed = server.managed_slots.has(&slot.name);
-            slot.stops_consumer = consumer_reports::stops_consumer(server, slot);
+            slot.stops_consumer = reported_consumers::stops_consumer(server, slot);
         }
         if server.directives.slot_limit.lock().is_some() {
             running.retention.user_limit = None;

@@ -4,7 +4,7 @@
 //! - What the server must run with: `configuration`, `directives`, `standby_names`,
 //!   `archive_suspension`, `config_writers`, `settings_mark`.
 //! - State that actors share: `findings`, `data_copy`, `next_start`, `managed_slots`,
-//!   `failing_slots`.
+//!   `failing_slots`, `reported_consumers`.
 //! - Caches: `known_control`, `known_drift`, `known_wal_end`.
 //! - Commands: `programs`, `server_binary`, `scripts`, `time_limit`.
 //! - Connections: `session`, `session_defaults`, `known_keywords`, `monitoring`, `accept`,
@@ -43,6 +43,7 @@ pub(crate) mod next_start;
 pub mod paced_analysis;
 pub mod programs;
 pub(crate) mod redaction;
+pub(crate) mod reported_consumers;
 pub mod scripts;
 pub(crate) mod server_binary;
 pub(crate) mod server_log;

@@ -2,7 +2,7 @@
 
 pub(crate) mod align;
 pub(crate) mod consumer_check;
-pub(crate) mod consumer_reports;
+mod consumer_reports;
 mod consumer_stop;
 pub(crate) mod decoding_start;
 pub(crate) mod demand;

@@ -50,17 +50,17 @@ fn list_fails_with_the_reason_why_it_has_no_cluster() {
 }
 
 #[test]
-fn edit_config_warns_about_unknown_keys_and_unvalidated_parameters() {
+fn edit_config_refuses_unknown_keys_and_warns_about_unvalidated_parameters() {
     let stage = Stage::new(&["a"]);
     for (change, code, message) in [
         (
             ["-s", "synchronus_mode=on"],
-            0,
+            1,
             "did you mean synchronous_mode?",
         ),
         (
             ["-s", "synchronus_mode=off"],
-            0,
+            1,
             "did you mean synchronous_mode?",
         ),
         (["-p", "work_mem=16mb"], 0, "parameters were not validated"),

@@ -393,13 +393,13 @@ fn a_replica_must_run_recover_and_be_offered() {
 }
 
 #[test]
-fn an_unknown_leader_position_is_no_lag() {
+fn an_unknown_lag_fails_a_limit() {
     let mut status = replica();
     status.cluster = Some((Arc::new(Cluster::default()), NOW));
     if let Server::Running(server) = &mut Arc::make_mut(status.postgres.as_mut().unwrap()).server {
         server.latest_end = None;
     }
-    expect(&status, &[("/replica?lag=0", "200")]);
+    expect(&status, &[("/replica", "200"), ("/replica?lag=1GB", "503")]);
 }
 
 #[test]

@@ -29,9 +29,9 @@ fn a_harmless_value_is_corrected_with_a_warning() {
         ["ttl", [37.6], 37],
         ["loop_wait", [0, -1], 1],
         ["retry_timeout", [0, -1], 3],
-        ["maximum_lag_on_failover", ["16MB", true, []], null],
+        ["maximum_lag_on_failover", ["16 megs", true, []], null],
         ["maximum_lag_on_failover", ["2048.0", 2047.6], 2048],
-        ["maximum_lag_on_syncnode", ["16MB", false, -1.5], null],
+        ["maximum_lag_on_syncnode", ["16 megs", false, -1.5], null],
         ["max_timelines_history", [-1, "all"], null],
         ["primary_start_timeout", [-1, "soon", false], null],
         ["master_start_timeout", [9.6, "10.0"], 10],
@@ -106,4 +106,17 @@ fn a_valid_value_is_not_reported() {
         "maximum_lag_on_syncnode": -1, "ignore_slots": [], "standby_cluster": {},
         "postgresql": {"pg_hba_replica": [], "parameters": {"app.ttl": 0, "jit": false}}}"#;
     assert_eq!(checked(text, true).warnings, []);
+}
+
+#[test]
+fn a_lag_limit_may_have_a_unit() {
+    let text = r#"{"maximum_lag_on_failover": "2MB", "maximum_lag_on_syncnode": "1kB"}"#;
+    let Checked {
+        config, warnings, ..
+    } = read(text, &DynamicConfig::default(), true).unwrap();
+    let limits = (
+        config.settings.maximum_lag_on_failover,
+        config.settings.sync.maximum_lag,
+    );
+    assert_eq!((limits, warnings), ((2 << 20, Some(1024)), Vec::new()));
 }

@@ -759,9 +759,10 @@ impl Reason {
                 "waiting for leader to bootstrap: {store} still describes a database, but the data \
                  directories of all running members are empty",
                 hint = "start a member that has the data; if all volumes are lost, run pgherd \
-                        remove with the cluster's name, after which the members create an empty \
-                        database, unless their configuration has bootstrap.from_backup; with Helm, \
-                        install a new release with fromBackup instead"
+                        remove with the cluster's name (on Kubernetes, delete its ConfigMaps), \
+                        after which the members create an empty database, unless their \
+                        configuration has bootstrap.from_backup; with Helm, install a new release \
+                        with fromBackup instead"
             ),
             Self::WaitingForLeaderToBootstrap => err!(
                 "waiting for leader to bootstrap",

@@ -96,7 +96,8 @@ impl Currency {
         let (target, _) = *self
             .target
             .insert(self.target.filter(is_valid).unwrap_or((latest, now)));
-        server.replayed >= target
+        // If there is no evidence now, the target proves nothing later.
+        self.target.take_if(|_| server.replayed >= target).is_some()
     }
 }
 

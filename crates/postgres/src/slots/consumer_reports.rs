@@ -5,15 +5,14 @@
 
 use crate::conditions::CONSUMER_AHEAD;
 use crate::process::error::Outcome;
+use crate::server::reported_consumers::report_dir;
 use crate::server::state_dir::make_parents;
 use crate::server::{Postgres, files};
 use crate::slots::marks::{self, Mark};
 use crate::sql::kept_changes::{copy_of, is_kept_copy, resume_statement};
 use pgherd_conditions::Finding;
-use pgherd_state_file::names;
-use pgherd_types::{SeenSlot, err};
+use pgherd_types::err;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 
 /// The text of the condition for each slot.
 pub(super) type Reports = BTreeMap<String, String>;
@@ -64,20 +63,6 @@ impl Stored {
         let sets = [&self.unchecked, &self.ahead, &self.stopped];
         sets.iter().any(|it| it.contains(slot)) || self.has_copy(slot)
     }
-}
-
-fn report_dir(server: &Postgres) -> PathBuf {
-    server.state.path().join(names::CONSUMERS_AHEAD_DIR)
-}
-
-/// True after an I/O error, so that a stopped consumer stays stopped.
-pub(super) fn is_reported(server: &Postgres, slot: &str) -> bool {
-    report_dir(server).join(slot).try_exists().unwrap_or(true)
-}
-
-/// The report is saved before the slots are next changed, so this one is not taken for a user's.
-pub(crate) fn stops_consumer(server: &Postgres, slot: &SeenSlot) -> bool {
-    slot.physical && slot.restart_lsn.is_none() && is_reported(server, &slot.name)
 }
 
 pub(super) fn save(

@@ -4,9 +4,9 @@
 use crate::process::error::{Outcome, Tried};
 use crate::server::entries::{AHEAD_MARK, UNCHECKED_MARK};
 use crate::server::file_modes::file_mode;
+use crate::server::reported_consumers::is_reported;
 use crate::server::state_dir::set_owner;
 use crate::server::{Postgres, files};
-use crate::slots::consumer_reports::is_reported;
 use crate::slots::state_file;
 use crate::sql::kept_changes::is_kept_copy;
 use std::fs::{self, File};

@@ -95,6 +95,7 @@ fn reload_cases() -> Vec<(&'static str, Value)> {
                 "host": "other:1", "url": "https://other:1", "srv_suffix": "other",
                 "use_proxies": true, "protocol": "http", "username": "other", "password": "other",
                 "cacert": "/other", "cert": "/other", "key": "/other", "move_leader": true,
+                "verify": false, "verify_hostname": false,
             }),
         ),
         (
