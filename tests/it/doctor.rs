@@ -158,14 +158,6 @@ fn a_healthy_node_passes_and_each_injected_error_is_reported() {
             ("Connection refused", "postgresql.listen"),
         ),
         (
-            with(&settings, "listen: ", &format!("'*:{}'", node.rest_port)),
-            ("without authentication", "restapi.authentication"),
-        ),
-        (
-            with(&settings, "listen: ", &format!("'*:{}'", node.rest_port)),
-            ("plain HTTP", "restapi.managed_tls"),
-        ),
-        (
             settings.replace("\nrestapi:\n", "\nrestapi:\n  auth: admin:change-me\n"),
             ("sample password", "replace"),
         ),
@@ -197,6 +189,13 @@ fn a_healthy_node_passes_and_each_injected_error_is_reported() {
         &doctor(node, &settings, 0o644),
         ("examined.yml", "chmod o-rwx"),
     );
+
+    let exposed = with(&settings, "listen: ", &format!("'*:{}'", node.rest_port));
+    let (code, text) = doctor(node, &exposed, 0o600);
+    assert_eq!(code, Some(0), "{text}");
+    for expected in ["plain HTTP", "restapi.managed_tls", "restapi.allowlist"] {
+        assert!(text.contains(expected), "{expected}: {text}");
+    }
 }
 
 #[test]

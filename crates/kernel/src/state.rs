@@ -3,7 +3,7 @@
 //! - The whole, and the changes that a rule can request: `view`, `update`, `requests`.
 //! - This node's lease and term: `lease`, `leadership`, `promotion`, `failsafe`, `outages`.
 //! - The DCS: `cluster_history`, `dcs_rollback`, `network`.
-//! - The previous leader: `leader_lease`, `fence_evidence`, `leader_change`.
+//! - The previous leader: `leader_lease`, `fence_evidence`, `leader_change`, `primary_defects`.
 //! - The other members: `peers`, `contacts`, `standby_lags`, `replica_address`.
 //! - The local server: `server_history`, `service`, `crash_recovery`, `checkpoints`, `disks`,
 //!   `lineage`, `currency`.
@@ -32,6 +32,7 @@ pub mod network;
 pub mod operator_requests;
 pub mod outages;
 pub mod peers;
+pub mod primary_defects;
 pub mod promotion;
 pub mod remote_hosts;
 pub mod remote_site;

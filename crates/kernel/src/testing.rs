@@ -349,8 +349,7 @@ impl Case {
                 .probed(name, report, now.mono, now.mono);
             view.apply(Observation::Postgres(postgres.clone()), now);
         }
-        view.currency
-            .extend_to(now.mono + core::time::Duration::from_secs(3600));
+        view.currency.until = now.mono + core::time::Duration::from_secs(3600);
         (view, now)
     }
     pub fn decide(self) -> (View, Decision) {

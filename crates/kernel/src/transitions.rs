@@ -2,6 +2,7 @@
 
 mod cluster;
 mod cluster_operation;
+mod currency;
 mod dispatched;
 mod leader_change;
 mod lock;

@@ -65,7 +65,7 @@ pub fn owed(view: &View, now: Now, verdict: &Verdict) -> (Upkeep, Option<Instant
     owed.disks();
     let catches_up = view.serving().is_some_and(|it| it.streaming)
         && view.dcs_lost_since.is_none()
-        && view.current_until() <= now.mono;
+        && view.currency.until <= now.mono;
     if catches_up || replay_priority::may_change(view, now.mono) {
         owed.observe_each_second();
     }

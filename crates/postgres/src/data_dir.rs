@@ -3,7 +3,7 @@
 //! A base backup can fail after hours, so it is written beside the data directory, and swapped in
 //! with journaled renames. A tablespace directory that is shared with another server is rejected.
 //!
-//! - What is there: `contents`, `tree`, the volumes in `mounts`, and the external WAL directory and
+//! - What is there: `contents`, the volumes in `mounts`, and the external WAL directory and
 //!   tablespaces in `outside`.
 //! - Preparing a clone: `source_query`, `free_space`, `copy_layout`.
 //! - Creating a data directory beside the current one: `staging`, `swap`, `moving`.
@@ -40,5 +40,4 @@ pub mod staging;
 pub mod swap;
 pub(crate) mod table_changes;
 pub(crate) mod tool;
-pub(crate) mod tree;
 pub mod wal;

@@ -11,7 +11,7 @@
 //!   `long_statement`.
 //! - Background work: `standby_lag`, `paced_analysis`.
 //! - Files: `files`, `file_modes`, `flush`, `state_dir`, `entries`, `control_data`,
-//!   `archive_status`.
+//!   `archive_status`, `tree`.
 //! - PostgreSQL's log: `server_log`, `log_files`, `redaction`.
 //! - Shutdown: `archiving` detects the shutdown checkpoint, and `closed` prevents another start.
 
@@ -54,6 +54,7 @@ pub(crate) mod standby_lag;
 pub(crate) mod standby_names;
 pub mod state_dir;
 pub mod time_limit;
+pub(crate) mod tree;
 
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::closed::StartBlock;

@@ -8,51 +8,11 @@ use super::ranking::counts;
 use crate::View;
 use crate::eligibility::conditions::lag;
 use crate::eligibility::facts::{Facts, Received};
-use alloc::collections::BTreeSet;
-use alloc::string::String;
-use alloc::vec::Vec;
 use core::time::Duration;
-use pgherd_types::{
-    Candidacy, Cluster, FailoverKey, HostReport, MemberName, PeerReport, PeerResponse,
-};
+use pgherd_types::{Candidacy, Cluster, FailoverKey, MemberName, PeerReport, PeerResponse};
 
 /// How long after the loss of the leader a better member may take to acquire the lock.
 pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The defects of the last primary's host. They outlast its member key.
-#[derive(Clone, Debug, Default)]
-pub struct PrimaryDefects {
-    known: BTreeSet<String>,
-    /// Patroni checks no host, so its own may have any defect.
-    is_patroni: bool,
-}
-
-impl PrimaryDefects {
-    pub(crate) fn cluster_read(&mut self, cluster: &Cluster) {
-        let last = || cluster.members.get(&cluster.last_primary()?.0);
-        let Some(primary) = cluster.leader_member().or_else(last) else {
-            return;
-        };
-        self.is_patroni = primary.doc.pgherd.is_none() && primary.doc.version.is_some();
-        if let Some(host) = &primary.doc.host {
-            self.known.retain(|_| host.is_incomplete);
-            self.known.extend(host.result_defects().cloned());
-        }
-    }
-
-    /// The defects with which this host would compute other results than the primary.
-    pub(crate) fn lacks<'h>(&self, host: Option<&'h HostReport>) -> Vec<&'h str> {
-        let defects = host.into_iter().flat_map(HostReport::result_defects);
-        let new = defects.filter(|it| !self.is_patroni && !self.known.contains(*it));
-        new.map(String::as_str).collect()
-    }
-}
-
-impl View {
-    pub(crate) fn result_defects(&self) -> Vec<&str> {
-        self.primary_defects.lacks(self.me.host.as_ref())
-    }
-}
 
 /// A candidate whose host has fewer defects, unless an operator has chosen this node.
 pub(super) fn better_candidate<'r>(

@@ -26,7 +26,7 @@ pub(super) fn claim(view: &View, postgres: &PostgresState, now: Instant) -> Addr
     let may_claim = has_turn && !holder_may_be_hidden(view, cluster, now);
     let is_mine = if serving.in_recovery && !view.leads(now) {
         let keeps = holder(view, cluster).map(|holder| *holder == view.me.name);
-        let is_correct = now < view.current_until() && view.result_defects().is_empty();
+        let is_correct = now < view.currency.until && view.result_defects().is_empty();
         is_correct && !view.me.tags.noloadbalance && keeps.unwrap_or(may_claim)
     } else {
         let is_leader = view.lock(now) != LeaderLock::NotHeld

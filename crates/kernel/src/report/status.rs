@@ -43,7 +43,7 @@ pub fn of(view: &View, reason: &Reason, now: Now) -> NodeStatus {
         lacks_wal: view.server.lacks_wal(now.mono),
         has_abandoned_data: lineage::has_abandoned_data(view),
         is_unverified: lineage::is_unverified(view),
-        current_until: view.current_until(),
+        current_until: view.currency.until,
         computes_other_results: !view.result_defects().is_empty(),
         commits_wait_since: view.sync.commits_wait_since(),
         hands_over: view.leadership.handover().is_some(),

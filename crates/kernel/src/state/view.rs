@@ -19,6 +19,7 @@ use super::network::NetworkMemory;
 use super::operator_requests::OperatorRequests;
 use super::outages::Outages;
 use super::peers::Peers;
+use super::primary_defects::PrimaryDefects;
 use super::promotion::PromotionMemory;
 use super::remote_hosts::RemoteHosts;
 use super::replica_address::ReplicaAddressMemory;
@@ -29,7 +30,6 @@ use super::standby_lags::StandbyLags;
 use super::unreplicated::UnreplicatedCommits;
 use super::upstream::UpstreamMemory;
 use crate::early::EarlyMemory;
-use crate::election::hosts::PrimaryDefects;
 use crate::poolers::PoolerMemory;
 use crate::slots::SlotMemory;
 use crate::state::remote_site::RemoteSite;
@@ -300,6 +300,11 @@ impl View {
             began: now,
             ..Self::default()
         }
+    }
+
+    /// The defects with which this host would compute other results than the primary.
+    pub(crate) fn result_defects(&self) -> Vec<&str> {
+        self.primary_defects.lacks(self.me.host.as_ref())
     }
 
     /// The local server, if its startup is complete, even if it rejects connections.

@@ -2,9 +2,9 @@
 //! point to the WAL or a tablespace of another cluster, whose files have the same names.
 
 use crate::data_dir::outside::{External, externals, possible_externals};
-use crate::data_dir::tree::Tree;
 use crate::process::error::Outcome;
 use crate::server::entries::{is_server_file, is_wal};
+use crate::server::tree::Tree;
 use crate::server::{Postgres, files};
 use pgherd_postmaster::running_data_directories;
 use pgherd_state_file::names;

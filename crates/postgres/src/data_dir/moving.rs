@@ -3,11 +3,11 @@
 //! a directory are kept inside it, under hidden names, and are not treated as database files.
 
 use crate::data_dir::removal::remove_entry;
-use crate::data_dir::tree::{Selection, selected_entries};
 use crate::process::error::{Outcome, Tried};
 use crate::server::control_data::is_data;
 use crate::server::entries::is_wal;
 use crate::server::state_dir::set_owner;
+use crate::server::tree::{Selection, selected_entries};
 use crate::server::{Postgres, files};
 use crate::settings::paths::{INSIDE, WAL_INSIDE};
 use pgherd_types::{bail, log_error};

@@ -5,11 +5,11 @@
 //! Markers, logs, links and configuration files are removed with `files::remove`. `tests/tidy.rs`
 //! checks that other modules do not call the standard library instead.
 
-use crate::data_dir::tree::{Selection, Tree, selected_entries};
 use crate::process::error::{Outcome, Tried};
 use crate::server::control_data::is_data;
 use crate::server::entries::is_server_file;
 use crate::server::files;
+use crate::server::tree::{Selection, Tree, selected_entries};
 use crate::settings::paths::{is_fixed, mounts_within};
 use std::fs;
 use std::io::{self, ErrorKind};

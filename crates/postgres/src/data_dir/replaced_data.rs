@@ -6,10 +6,10 @@ use crate::data_dir::attempt::{Attempt, LastServer};
 use crate::data_dir::moving::{self, move_entries, move_selected, move_to_new, relink};
 use crate::data_dir::outside::{External, externals, inside, possible_externals};
 use crate::data_dir::removal::{remove_entry, remove_if, remove_plainly, remove_server_files};
-use crate::data_dir::tree::{Selection, Tree};
 use crate::process::error::{Outcome, Tried};
 use crate::server::entries::{is_staged, is_wal, is_wal_cache};
 use crate::server::state_dir::make_parents;
+use crate::server::tree::{Selection, Tree};
 use crate::server::{Postgres, files};
 use crate::settings::paths::{is_fixed, name_for_copy};
 use pgherd_state_file::names;
@@ -314,8 +314,8 @@ pub(crate) fn keep_failed(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data_dir::tree::Tree;
     use crate::server::control_data::is_data;
+    use crate::server::tree::Tree;
     use crate::settings::options::PostgresOptions;
 
     /// Precedes every file.

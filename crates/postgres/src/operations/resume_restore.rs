@@ -2,11 +2,11 @@
 //! incomplete meanwhile (`data_dir/in_place.rs`). pgBackRest compares the checksum of every file
 //! that it finds there, so it also replaces those that a crash of the host has damaged.
 
-use crate::data_dir::tree::Tree;
 use crate::process::error::{Outcome, Tried};
 use crate::repository::Repository;
 use crate::server::control_data::is_empty;
 use crate::server::file_modes::write_server_file;
+use crate::server::tree::Tree;
 use crate::server::{Postgres, files};
 use pgherd_types::{Backoff, Error, log_warning};
 use std::os::unix::fs::MetadataExt;

@@ -3,10 +3,10 @@
 
 use crate::config_files::cache_file;
 use crate::data_dir::own_files::require_unshared_tablespaces;
-use crate::data_dir::tree::Tree;
 use crate::operations::roles::REWIND_FUNCTIONS;
 use crate::process::error::Outcome;
 use crate::server::session::{self, STATEMENT_TIMEOUT, Session, literal};
+use crate::server::tree::Tree;
 use crate::settings::options::PostgresOptions;
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Error, bail, err};

@@ -5,8 +5,8 @@
 //! This needs Linux 5.8: older kernels do not report write errors (PostgreSQL manual,
 //! `recovery_init_sync_method`). Where `syncfs` is not sufficient, each file is flushed.
 
-use crate::data_dir::tree::Tree;
 use crate::process::error::{Outcome, Tried};
+use crate::server::tree::Tree;
 use crate::settings::paths::mounts_within;
 use rustix::fs::{FsWord, statfs, syncfs};
 use rustix::system::uname;

@@ -45,7 +45,7 @@ impl Standby {
         };
         view.apply(read, now);
         view.apply(Observation::Postgres(Arc::new(state)), now);
-        at < view.current_until()
+        at < view.currency.until
     }
 }
 
