@@ -60,7 +60,8 @@ def test_the_sample_configuration_does_not_serve(scratch_dir, pgherd) -> None:
     with Network() as network:
         network.add_host("sample", 1)
         for command in ("run", "check"):
-            result = subprocess.run(network.command("sample", unprivileged([*pgherd.cli, command, file])), check=False, capture_output=True, text=True, timeout=20)
+            arguments = network.command("sample", unprivileged([*pgherd.cli, command, file]))
+            result = subprocess.run(arguments, check=False, capture_output=True, text=True, timeout=20)
             assert result.returncode == 1 and "sample password" in result.stderr, result
 
 
@@ -83,6 +84,6 @@ def test_a_new_cluster_requires_tls_and_keeps_other_roles_out_of_its_database(sc
         assert "https" in dataclasses.replace(encrypted, tls=None).post("/reload", None).expect(403).text
 
         rules = cluster.json_key("config")["postgresql"]["pg_hba"]
-        encrypted.request("PATCH", "/config", {"postgresql": {"pg_hba": [*rules, f"host all nobody all {SECRET}"]}}).expect(200)
+        encrypted.request("PATCH", "/config", {"postgresql": {"pg_hba": [*rules, f"host all reports all {SECRET}"]}}).expect(200)
         wait_until("the rule is rejected", lambda: "invalid authentication method" in primary.log_file.read_text())
         assert SECRET not in primary.log_file.read_text() + primary.rest.get("/patroni").text

@@ -52,7 +52,14 @@ def test_a_repeated_key_is_refused(single) -> None:
 
 @pytest.mark.parametrize(
     "argument",
-    ["postgresql.tls.extra_hosts=[db]", "synchronous_mod=on", "maximum_lag_on_failover=much", "postgresql.parameters.work_mme=1MB", "retry_timeout=60", "slots="],
+    [
+        "postgresql.tls.extra_hosts=[db]",
+        "synchronous_mod=on",
+        "maximum_lag_on_failover=much",
+        "postgresql.parameters.work_mme=1MB",
+        "retry_timeout=60",
+        "slots=",
+    ],
 )
 def test_a_value_that_would_not_take_effect_is_refused(single, argument) -> None:
     with unchanged(single):

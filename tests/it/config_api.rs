@@ -388,11 +388,8 @@ fn postgresql_validates_the_parameters_that_a_request_changes() {
         "{error}"
     );
     assert_eq!(stored(), before);
-    let warning = edit("shared_bufers=1GB").expect_err("a warning");
-    assert!(
-        warning.contains("did you mean shared_buffers?")
-            && warning.contains("Configuration changed"),
-        "{warning}"
-    );
+    let error = edit("shared_bufers=1GB").expect_err("an unknown parameter");
+    assert!(error.contains("did you mean shared_buffers?"), "{error}");
+    assert_eq!(stored(), before);
     edit("pg_stat_statements.track=all").expect("a parameter of an extension");
 }

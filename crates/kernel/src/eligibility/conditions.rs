@@ -184,8 +184,7 @@ pub fn foreign_timeline(it: &Facts) -> Option<Verdict> {
     Some(Verdict::hold(Reason::ForeignTimeline { timeline, primary }))
 }
 
-/// The host would compute other results than the primary, for lack of a time zone, a locale or a
-/// collation version.
+/// The host would compute other results than the primary.
 pub fn other_results(it: &Facts) -> Option<Verdict> {
     let defects = it.local?.0.result_defects().join(", ");
     let is_accepted = it.request.is_some_and(|key| key.allow_unfit);

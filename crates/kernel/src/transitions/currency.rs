@@ -33,7 +33,7 @@ impl Currency {
         }
         let previous = core::mem::replace(&mut self.position, server.position());
         let has_advanced = previous.is_some() && self.position > previous;
-        // Without the DCS, a connection shows nothing by itself: its upstream may be isolated too.
+        // Without the DCS, a connection alone shows nothing: its upstream may be isolated too.
         let has_contact = view.settings.pause || view.active_failsafe_ack(now).is_some();
         let cluster = view.cluster.get().filter(|_| view.dcs_lost_since.is_none());
         let receives = server.streaming && (has_advanced || (cluster.is_none() && has_contact));

@@ -25,7 +25,7 @@ pub enum Claim {
     Replica(usize),
     /// A4: "Writes fail".
     WritesFail,
-    /// A5: this node passes `/replica`, so it is not cut off from the primary's commits.
+    /// A5: this node passes `/replica`, so the primary's commits can reach it.
     Connected(usize),
 }
 
