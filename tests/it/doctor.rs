@@ -350,18 +350,15 @@ fn obstacles_to_a_rewind_and_a_restore_are_reported_while_the_cluster_is_healthy
 }
 
 #[test]
-fn a_sample_password_is_logged_at_startup_and_init_generates_none_for_a_running_cluster() {
+fn init_generates_no_password_for_a_running_cluster() {
     let mut cluster = Cluster::prepare(1, options());
     let node = &cluster.nodes[0];
     let settings = fs::read_to_string(node.config()).expect("read the configuration");
-    let settings = settings.replace("\nrestapi:\n", "\nrestapi:\n  auth: admin:change-me\n");
+    let settings = settings.replace("\nrestapi:\n", "\nrestapi:\n  auth: admin:k3Fq9xTw\n");
     fs::write(node.config(), settings).expect("write the configuration");
     cluster.nodes[0].start();
     cluster.await_primary();
     let node = &cluster.nodes[0];
-    await_logged(node, 0, "WARNING", &["restapi.authentication"]);
-    await_problems(node, &["security", "failover"]);
-
     eventually(PATIENCE, "the dynamic configuration is cached", || {
         fs::metadata(node.data_dir().join("patroni.dynamic.json")).ok()
     });

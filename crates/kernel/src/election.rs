@@ -27,7 +27,7 @@ pub mod ballot;
 mod catch_up;
 pub mod copies;
 pub mod former_primary;
-pub(crate) mod hosts;
+mod hosts;
 pub mod preference;
 pub mod race;
 pub mod ranking;

@@ -260,7 +260,6 @@ pub struct View {
     pub network: NetworkMemory,
     pub outages: Outages,
     pub poolers: PoolerMemory,
-    /// Maintained by `election::hosts`.
     pub primary_defects: PrimaryDefects,
     /// The watchdog is required and cannot be used.
     pub watchdog_failed: bool,
