@@ -3,7 +3,7 @@
 use super::colour::{Colour, Palette};
 use pgherd_dynamic_config::is_set;
 use pgherd_node_config::yaml_text;
-use pgherd_types::{Result, bail};
+use pgherd_types::{Result, bail, shell_word};
 use serde_json::{Map, Value};
 use similar::{ChangeTag, TextDiff};
 
@@ -41,7 +41,12 @@ impl Setting {
         }
         Ok(Self {
             path,
-            value: yaml_text::read(key, value)?,
+            value: yaml_text::read(key, value).map_err(|error| {
+                let quoted = shell_word(&yaml_text::flow(&value.into())).to_string();
+                error.with_hint(format!(
+                    "the value is YAML; to pass it as text, write it as {quoted}"
+                ))
+            })?,
             is_bare: value.trim().is_empty(),
         })
     }

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import shlex
 
 import pytest
 
@@ -57,6 +58,9 @@ def test_a_repeated_key_is_refused(single) -> None:
         "synchronous_mod=on",
         "maximum_lag_on_failover=much",
         "postgresql.parameters.work_mme=1MB",
+        "postgresql.parameters.listen_addresses=localhost",
+        "postgresql.parameters.primary_conninfo=x",
+        "postgresql.parameters.Work_Mem=1MB",
         "retry_timeout=60",
         "slots=",
     ],
@@ -64,6 +68,14 @@ def test_a_repeated_key_is_refused(single) -> None:
 def test_a_value_that_would_not_take_effect_is_refused(single, argument) -> None:
     with unchanged(single):
         assert single.cli("edit-config", "--force", "-s", argument).returncode == 1
+
+
+def test_the_hint_for_a_value_that_is_not_yaml_works(single) -> None:
+    refusal = single.cli("edit-config", "--force", "-p", "log_line_prefix=%m [%p] ")
+    (value,) = shlex.split(refusal.stderr.split("write it as ")[1])
+    single.cli("edit-config", "--force", "-p", f"log_line_prefix={value}").check_returncode()
+    assert single.json_key("config")["postgresql"]["parameters"]["log_line_prefix"] == "%m [%p] "
+    single.cli("edit-config", "--force", "-p", "log_line_prefix=null").check_returncode()
 
 
 def test_the_rest_api_tolerates_an_unknown_key(single) -> None:

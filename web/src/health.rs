@@ -31,6 +31,7 @@ pub fn check(status: &NodeStatus, path: &str, parameters: &Parameters, now: Inst
     };
     let tagged = || has_tags(&status.tags.shown, parameters);
     let healthy = match check_kind(path) {
+        _ if lag_bytes.is_some() && uses_lag(path) && has_lost_source(status) => false,
         CheckKind::Leader => {
             leads(status, now)
                 || is_paused_primary(status, now)
@@ -185,6 +186,14 @@ fn is_paused_standby_leader(status: &NodeStatus, now: Instant) -> bool {
 
 fn is_standby_cluster(status: &NodeStatus) -> bool {
     status.settings.standby_cluster.is_some()
+}
+
+/// The leader of a standby cluster should stream from its source, and does not. The lag of all members
+/// is then unknown.
+fn has_lost_source(status: &NodeStatus) -> bool {
+    let leader = status.cluster().and_then(|it| it.leader_member());
+    (status.settings.standby_cluster.as_ref()).is_some_and(|it| it.host.is_some())
+        && leader.is_some_and(|it| it.doc.replication_state.as_deref() != Some("streaming"))
 }
 
 /// True for a standby that is the leader. A primary that is about to be demoted does not count.

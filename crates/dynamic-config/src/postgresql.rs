@@ -102,6 +102,10 @@ fn parameters(section: &Section<'_>, key: &str, before: Option<&Parameters>) -> 
         {
             section.warn(&format!("{key}.{name}"), &warning);
         }
+        if parameters.contains_key(&lower) {
+            let cause = "this parameter is also set with other capitalization; set one to null";
+            section.ineffective(&format!("{key}.{name}"), cause);
+        }
         parameters.extend(value.map(|value| (lower, value)));
     }
     Some(parameters)

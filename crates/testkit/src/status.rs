@@ -56,7 +56,8 @@ pub fn replica() -> NodeStatus {
         lacks_wal: false,
         has_abandoned_data: false,
         is_unverified: false,
-        current_until: NOW + Duration::from_secs(3600),
+        // Some tests use the clock of the machine.
+        current_until: Instant::from_millis(u64::MAX),
         computes_other_results: false,
         stray_timeline: None,
         commits_wait_since: None,

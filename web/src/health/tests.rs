@@ -403,6 +403,29 @@ fn an_unknown_lag_fails_a_limit() {
 }
 
 #[test]
+fn a_standby_cluster_without_its_source_serves_reads_but_fails_a_lag_limit() {
+    for (state, expected) in [(Some("streaming"), "200"), (None, "503")] {
+        let mut status = replica();
+        status.settings.standby_cluster = Some(StandbyCluster {
+            host: Some("far".into()),
+            port: 5432,
+        });
+        let cluster = Arc::make_mut(&mut status.cluster.as_mut().unwrap().0);
+        let leader = cluster.leader_member().unwrap().name.clone();
+        cluster
+            .members
+            .get_mut(&leader)
+            .unwrap()
+            .doc
+            .replication_state = state.map(str::to_owned);
+        expect(
+            &status,
+            &[("/replica", "200"), ("/replica?lag=1GB", expected)],
+        );
+    }
+}
+
+#[test]
 fn a_node_that_has_not_started_fails_every_check() {
     expect(
         &NodeStatus::default(),

@@ -91,6 +91,16 @@ pub fn find(
     if targets.is_empty() {
         return CandidateSearch::NoCandidate(no_candidate_cause(cluster, wanted));
     }
+    // An operator who requests a failover also accepts the loss of slots.
+    let keeps_slots = wanted.slots && !wanted.allow_asynchronous;
+    let mut local_slots = view.running().into_iter().flat_map(|it| &it.slots);
+    if let Some(slot) = local_slots.find(|it| keeps_slots && it.stops_consumer) {
+        return CandidateSearch::NoCandidate(alloc::format!(
+            "the consumer of slot {} is stopped, and could skip changes on another primary; \
+             first resume it or drop the slot, as pgherd status describes",
+            slot.name
+        ));
+    }
     let fresh = |at: Instant| at >= wanted.requested_after && now < at + ROUND_MAX_AGE;
     let Some(round) = view
         .peers
@@ -104,11 +114,9 @@ pub fn find(
             Reason::LookingForSuccessor,
         )));
     };
-    // An operator who requests a failover also accepts the loss of slots.
-    let slots = if wanted.allow_asynchronous || !wanted.slots {
-        BTreeSet::new()
-    } else {
-        crate::slots::needed(view, cluster)
+    let slots = match keeps_slots {
+        true => crate::slots::needed(view, cluster),
+        false => BTreeSet::new(),
     };
     let requirements = Requirements {
         settings: &view.settings,

@@ -1,9 +1,9 @@
 //! Whether a standby's data is recent enough for readers.
 //!
-//! A standby must first *catch up*: replay what the leader had written less than `ttl` ago. It then
-//! stays *current* for `ttl` after the last evidence that it misses no WAL. Replay may fall behind
-//! from then on. That lag is known and affects all standbys at once, so it is left to the limit of a
-//! health check.
+//! A standby must first *catch up*: replay what the leader had written less than `ttl` ago, or without
+//! a leader all that the last one has published. It then stays *current* for `ttl` after the last
+//! evidence that it misses no WAL. Replay may fall behind from then on. That lag is known and affects
+//! all standbys at once, so it is left to the limit of a health check.
 
 use crate::View;
 use crate::state::currency::Currency;
@@ -67,10 +67,6 @@ impl Currency {
             return true;
         }
         let published = cluster.map(Cluster::leader_position);
-        if let Some(last) = published.filter(|_| !cluster.is_some_and(has_leader)) {
-            // The rest may never arrive.
-            return last.ahead_of(server.replayed) <= view.settings.maximum_lag_on_failover;
-        }
         let Some(latest) = published.max(server.latest_end.filter(|_| server.streaming)) else {
             return false;
         };

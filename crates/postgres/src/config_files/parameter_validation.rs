@@ -32,6 +32,8 @@ const SKIPPED: [&str; 4] = [
     "include_dir",
     "include_if_exists",
 ];
+/// These follow from each member's `postgresql.listen` and `scope`.
+const OF_MEMBER: [&str; 3] = ["listen_addresses", "port", "cluster_name"];
 const PARAMETERS: &str = "parameters";
 const RECOVERY_CONF: &str = "recovery_conf";
 
@@ -60,11 +62,11 @@ impl Parameter {
         err!("postgresql.{}.{}", self.section, self.name, source = text)
     }
 
-    /// False if the agent never passes the parameter to PostgreSQL.
-    fn reaches_server(&self) -> bool {
+    /// True if the agent never passes this value to PostgreSQL.
+    fn is_ignored(&self) -> bool {
         match self.section == RECOVERY_CONF || is_recovery_parameter(&self.name) {
-            true => is_user_recovery_parameter(&self.name),
-            false => !SKIPPED.contains(&self.name.as_str()),
+            true => !is_user_recovery_parameter(&self.name),
+            false => OF_MEMBER.contains(&self.name.as_str()),
         }
     }
 
@@ -89,6 +91,12 @@ pub fn validate_changed_parameters(
     let (old, mut changed) = (of(before), of(after));
     changed.retain(|parameter| !old.contains(parameter));
     let mut report = ParameterReport::default();
+    let cause = err!(
+        "ignored, because pgherd sets this parameter",
+        hint = "for the address and the port, change postgresql.listen in each member's file"
+    );
+    let ignored = changed.extract_if(.., |it| it.is_ignored());
+    (report.ineffective).extend(ignored.map(|it| it.message(&cause)));
     changed.retain(|parameter| {
         let requirement = unmet_requirement(&parameter.name, &parameter.value)
             .filter(|_| parameter.section == PARAMETERS);
@@ -126,7 +134,7 @@ pub fn validate_local_parameters(options: &PostgresOptions) -> ParameterReport {
         "default_parameters",
         &options.default_parameters,
     ));
-    parameters.retain(|parameter| !is_controlled(&parameter.name));
+    parameters.retain(|it| !is_controlled(&it.name) && !it.is_ignored());
     let mut report = ParameterReport::default();
     validate(options, &parameters, &mut report);
     report
@@ -157,7 +165,8 @@ fn of_section(section: &str, parameters: &Parameters) -> Vec<Parameter> {
         name: name.to_lowercase(),
         value: value.clone(),
     });
-    all.filter(Parameter::reaches_server).collect()
+    all.filter(|it| !SKIPPED.contains(&it.name.as_str()))
+        .collect()
 }
 
 fn validate(options: &PostgresOptions, parameters: &[Parameter], report: &mut ParameterReport) {

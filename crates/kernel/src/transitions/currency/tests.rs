@@ -84,16 +84,13 @@ fn reads_continue_without_a_primary_beside_an_idle_one_and_on_a_delayed_replica(
         (delayed, 1 << 40),
     ] {
         let mut standby = Standby::new(case);
+        assert!(standby.step(Some(5000), false, [5000, 5000]));
         assert!((0..9).all(|_| standby.step(Some(leader), false, [5000, 5000])));
     }
 }
 
 #[test]
 fn the_loss_of_the_primary_does_not_make_an_outdated_replica_current() {
-    let mut standby = Standby::new(
-        replica()
-            .unlocked()
-            .with_cluster(|it| it.status.optime = Lsn(1 << 30)),
-    );
-    assert!(!standby.step(Some(1 << 30), false, [5000, 5000]));
+    let mut standby = Standby::new(replica().unlocked());
+    assert!(!standby.step(Some(5001), false, [5000, 5000]));
 }
