@@ -152,9 +152,6 @@ def test_a_subscriber_that_was_ahead_is_stopped_and_resumes_without_a_gap(cluste
     subscriber.follow(primary)
     wait_until("the subscriber is stopped", lambda: slots(primary) == {"feed": "physical", "pgherd_kept_feed": "logical"})
 
-    refusal = cluster.cli("switchover", "--force", node=primary)
-    assert refusal.returncode == 1 and "slot feed is stopped" in refusal.stderr, refusal
-
     # The setting applies to later failovers. Without it, a permanent slot must not be created again.
     cluster.run("edit-config", "-s", "manage_synchronized_standby_slots=false", "--force", node=primary)
     before = subscriber.query(ORDERS)

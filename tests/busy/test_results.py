@@ -12,23 +12,26 @@ from .variants import variants
 
 @variants("quorum", quorum_pg18=pytest.mark.smoke)
 def test_a_replica_serves_reads_only_while_it_is_current(cluster) -> None:
-    primary = cluster.bootstrap(**SHORT_TTL)
+    primary = cluster.bootstrap(**SHORT_TTL, postgresql={"parameters": {"max_standby_streaming_delay": -1}})
     isolated, other = cluster.others(primary)
+    primary.query("CREATE TABLE orders AS SELECT 1")
+    wait_until("the replica has the table", lambda: isolated.scalar("SELECT to_regclass('orders')"))
     wait_until("the replica serves reads", lambda: isolated.rest.healthy("/replica?lag=16MB"))
-    with cluster.network.partitioned([isolated.name], [primary.name, other.name]):
-        isolated.query("SELECT pg_wal_replay_pause()")
-        primary.query("CREATE TABLE missed ()", connect_timeout=10)
-        wait_until("the isolated replica fails", lambda: isolated.rest.get("/replica").status == 503, 3 * SHORT_TTL["ttl"])
-        isolated.rest.get("/replica?lag=16MB").expect(503)
-        assert other.rest.healthy("/replica")
+    with isolated.connect() as reader, reader.transaction():
+        # This lock blocks the replay of the TRUNCATE.
+        reader.execute("TABLE orders")
+        with cluster.network.partitioned([isolated.name], [primary.name, other.name]):
+            primary.query("TRUNCATE orders", connect_timeout=10)
+            position = primary.scalar("SELECT pg_current_wal_lsn() - '0/0'")
+            wait_until("the isolated replica fails", lambda: isolated.rest.get("/replica").status == 503, 3 * SHORT_TTL["ttl"])
+            isolated.rest.get("/replica?lag=16MB").expect(503)
+            assert other.rest.healthy("/replica")
 
-    # It must replay the missed WAL, not only receive it.
-    position = primary.scalar("SELECT pg_current_wal_lsn() - '0/0'")
-    wait_until("its agent sees the WAL", lambda: cluster.json_key(f"members/{isolated.name}")["receive_lsn"] >= position)
-    isolated.rest.get("/replica").expect(503)
-    isolated.query("SELECT pg_wal_replay_resume()")
+        # It must replay the missed WAL, not only receive it.
+        wait_until("its agent sees the WAL", lambda: cluster.json_key(f"members/{isolated.name}").get("receive_lsn", 0) >= position)
+        isolated.rest.get("/replica").expect(503)
     wait_until("the replica serves reads again", lambda: isolated.rest.healthy("/replica?lag=16MB"))
-    assert isolated.scalar("SELECT count(*) FROM missed") == 0
+    assert isolated.scalar("SELECT count(*) FROM orders") == 0
 
 
 @variants("witness")
@@ -94,6 +97,12 @@ def test_a_permanent_slot_that_a_failover_has_lost_stops_its_consumer(cluster) -
         assert wait_until("the name is taken", lambda: standby.query(slot_type)) == [("physical",)]
         (text,) = cluster.wait_for_problem(standby, "consumer_ahead", standby)
         assert "lost in a failover" in text
-        standby.query("SELECT pg_drop_replication_slot('feed')")
-        wait_until("the slot is created again", lambda: standby.query(slot_type) == [("logical",)])
-        wait_until("the condition ends", lambda: ("consumer_ahead", standby.name) not in cluster.problems(standby))
+
+    # Another primary would create the slot again.
+    assert cluster.assert_recovers() is standby
+    refusal = cluster.cli("switchover", "--force", node=standby)
+    assert refusal.returncode == 1 and "slot feed is stopped" in refusal.stdout, refusal
+
+    standby.query("SELECT pg_drop_replication_slot('feed')")
+    wait_until("the slot is created again", lambda: standby.query(slot_type) == [("logical",)])
+    wait_until("the condition ends", lambda: ("consumer_ahead", standby.name) not in cluster.problems(standby))

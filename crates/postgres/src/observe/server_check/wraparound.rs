@@ -17,11 +17,13 @@ WHERE NOT pg_is_in_recovery() AND datconnlimit <> -2
 ORDER BY counter, age DESC, datname";
 
 /// Every snapshot is as old as the oldest running transaction, so that transaction comes first.
+/// Likewise, a consumer's slot precedes pgherd's copy of it.
 const HOLDER: &str = "SELECT holder, remedy FROM (
     SELECT age(transaction), 1, format('the prepared transaction %L in database %s', gid, database),
       'run COMMIT PREPARED or ROLLBACK PREPARED' FROM pg_prepared_xacts
   UNION ALL
-    SELECT greatest(age(xmin), age(catalog_xmin)), 3, 'the replication slot ' || slot_name,
+    SELECT greatest(age(xmin), age(catalog_xmin)), 3 + starts_with(slot_name, 'pgherd_kept_')::int,
+      'the replication slot ' || slot_name,
       'let the slot''s consumer or standby advance, or drop the slot' FROM pg_replication_slots
   UNION ALL
     SELECT age(backend_xmin), 3, 'the standby ' || application_name,
