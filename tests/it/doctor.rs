@@ -298,13 +298,18 @@ fn problems_of_the_cluster_are_reported_on_a_replica() {
     await_problems(replica, &["failover"]);
     configure(&cluster, json!({"pause": false}));
 
-    // The credentials of only one member are changed, to a sample password.
+    // The credentials of only one member are changed. A sample password is refused.
     let settings = fs::read_to_string(primary.config()).expect("read the configuration");
-    let settings = settings.replace("\nrestapi:\n", "\nrestapi:\n  auth: admin:change-me\n");
-    fs::write(primary.config(), settings).expect("write the configuration");
+    let reload_with = |password: &str| {
+        let section = format!("\nrestapi:\n  auth: admin:{password}\n");
+        let changed = settings.replace("\nrestapi:\n", &section);
+        fs::write(primary.config(), changed).expect("write the configuration");
+        assert_eq!(send(primary, "POST", "/reload", &json!(null)).0, 202);
+    };
     let mark = primary.log_mark();
-    assert_eq!(send(primary, "POST", "/reload", &json!(null)).0, 202);
-    await_logged(primary, mark, "WARNING", &["restapi.authentication"]);
+    reload_with("change-me");
+    await_logged(primary, mark, "ERROR", &["restapi.authentication"]);
+    reload_with("k3Fq9xTw");
     assert!(await_problems(replica, &["members"]).contains("restapi.authentication"));
 
     assert!(cluster.nodes[1 - leader].terminate().success());
