@@ -42,7 +42,7 @@ impl Setting {
         Ok(Self {
             path,
             value: yaml_text::read(key, value).map_err(|error| {
-                let quoted = shell_word(&yaml_text::flow(&value.into())).to_string();
+                let quoted = shell_word(yaml_text::flow(&value.into()));
                 error.with_hint(format!(
                     "the value is YAML; to pass it as text, write it as {quoted}"
                 ))
