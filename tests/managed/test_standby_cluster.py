@@ -44,7 +44,9 @@ class RecoverySite(Cluster):
 
     def node_config(self, node: Node) -> Config:
         config = super().node_config(node)
-        config["postgresql"]["authentication"] = self.source.node_config(self.source.nodes[0])["postgresql"]["authentication"]
+        # As with `pgherd init`, both sites have the same roles and the same CA.
+        source = self.source.node_config(self.source.nodes[0])["postgresql"]
+        config["postgresql"] |= {key: source[key] for key in ("authentication", "tls")}
         return config
 
 

@@ -92,7 +92,11 @@ fn a_configuration_that_is_not_in_effect_is_reported_also_after_an_agent_restart
         "  pg_hba:\n    - host all all all magic\n",
     );
     node.signal_agent(Signal::HUP);
-    await_text(node, "postgres_access_rules_rejected", &["magic"]);
+    await_text(
+        node,
+        "postgres_access_rules_rejected",
+        &["authentication method"],
+    );
     node.terminate();
     node.start();
     await_condition(node, "postgres_access_rules_rejected");
