@@ -218,7 +218,8 @@ def test_a_lost_primary_that_returns_has_diverged(scratch_dir: Path, pgherd: Pro
         cluster.wait_store_healthy()
         survivor.run("edit-config", "--force", "-s", "synchronous_mode=false", "-s", f"maximum_lag_on_failover={1 << 30}")
         wait_until("synchronous mode is off", lambda: not survivor.copied_key("sync"))
-        survivor.terminate()
+        # After a clean shutdown, another rule would exclude the member first.
+        survivor.kill()
         wait_until(f"{lost} is not elected", lambda: lost.rest.get("/explain").expect(200).json()["decision"]["reason"]["id"] == "TimelineBehind")
         survivor.start()
         wait_for_promotion(survivor)
