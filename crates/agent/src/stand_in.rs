@@ -28,7 +28,7 @@ const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(2);
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// Less than the time after which the standbys suspect an unresponsive leader.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The default of `early_failover_timeout`.
+/// The standbys' probes take this long, however low `early_failover_timeout` is.
 const CONTACT_TIMEOUT: Duration = Duration::from_millis(1500);
 const CONNECTIONS_MAX: usize = 256;
 

@@ -274,13 +274,16 @@ impl<'a> Section<'a> {
             }
         }
     }
+    fn unread(&self) -> impl Iterator<Item = &'a String> {
+        let keys = self.map.into_iter().flatten().map(|(key, _)| key);
+        keys.filter(|key| !self.known.borrow().contains(*key))
+    }
     /// Like [`Self::finish`], for a section in which an ignored key would change the data.
     pub fn finish_strictly(self) -> Read<()> {
-        let known = self.known.borrow();
-        let mut keys = self.map.into_iter().flatten().map(|(key, _)| key);
-        let Some(key) = keys.find(|key| !known.contains(*key)) else {
+        let Some(key) = self.unread().next() else {
             return Ok(());
         };
+        let known = self.known.borrow();
         let meant = pgherd_dynamic_config::nearest(key, known.iter().map(String::as_str));
         let hint = meant.map(|it| format!("did you mean {it}?"));
         Err(self.error(key, Error::from("unknown key").with_hints(hint)))
@@ -288,12 +291,7 @@ impl<'a> Section<'a> {
     /// Warns about all keys that were not read.
     pub fn finish(self) {
         let known = self.known.borrow();
-        for (key, _) in self
-            .map
-            .into_iter()
-            .flatten()
-            .filter(|(key, _)| !known.contains(*key))
-        {
+        for key in self.unread() {
             self.warn(key, unknown_key(key, known.iter().map(String::as_str)));
         }
     }
