@@ -195,6 +195,25 @@ def test_a_subscriber_whose_first_connection_was_missed_is_stopped_and_the_copie
     wait_until("the subscriber is stopped", lambda: slots(primary) == {"feed": "physical"})
 
 
+@pytest.mark.parametrize("cluster", [("quorum", 15)], ids=["quorum_pg15"], indirect=True)
+def test_a_subscriber_that_the_new_wal_has_passed_is_stopped_also_on_the_next_primary(cluster, subscriber) -> None:
+    former = bootstrap(cluster, subscriber, **STRICT)
+    wait_for_copies(cluster, former)
+    primary = lose_primary_during_load(cluster, subscriber, former, waits=False)
+    for statement in (INSERT, BULK_LOAD, BULK_LOAD):
+        primary.query(statement)
+    subscriber.follow(primary)
+    wait_until("the subscriber is stopped", lambda: slots(primary) == {"feed": "physical", "pgherd_kept_feed": "logical"})
+
+    assert cluster.assert_recovers() is primary
+    refusal = cluster.cli("switchover", "--force", node=primary)
+    assert refusal.returncode == 1 and "only this primary keeps its changes" in refusal.stdout, refusal
+    with primary.vanished():
+        successor = cluster.wait_for_writes()
+        cluster.wait_for_problem(successor, "consumer_ahead", successor)
+        assert slots(successor) == {"feed": "physical"}
+
+
 @variants("quorum")
 def test_a_subscriber_that_was_ahead_is_reported_until_it_is_reinitialized(cluster, subscriber) -> None:
     former = bootstrap(cluster, subscriber, waits=False, **STRICT)

@@ -97,12 +97,18 @@ def test_a_permanent_slot_that_a_failover_has_lost_stops_its_consumer(cluster) -
         assert wait_until("the name is taken", lambda: standby.query(slot_type)) == [("physical",)]
         (text,) = cluster.wait_for_problem(standby, "consumer_ahead", standby)
         assert "lost in a failover" in text
+        # A rewind needs these functions.
+        for arguments in ("text", "text, bigint, bigint, boolean"):
+            standby.query(f"SET synchronous_commit = local; ALTER FUNCTION unavailable({arguments}) RENAME TO pg_read_binary_file")
 
-    # Another primary would create the slot again.
+    # No changes are kept, so nothing prevents a switchover.
     assert cluster.assert_recovers() is standby
-    refusal = cluster.cli("switchover", "--force", node=standby)
-    assert refusal.returncode == 1 and "slot feed is stopped" in refusal.stdout, refusal
+    cluster.run("switchover", "--force", node=standby)
+    assert cluster.assert_recovers() is primary
+    cluster.wait_for_problem(primary, "consumer_ahead", primary)
+    assert primary.query(slot_type) == [("physical",)]
+    wait_until("the former primary has dropped its placeholder", lambda: not standby.query(slot_type))
 
-    standby.query("SELECT pg_drop_replication_slot('feed')")
-    wait_until("the slot is created again", lambda: standby.query(slot_type) == [("logical",)])
-    wait_until("the condition ends", lambda: ("consumer_ahead", standby.name) not in cluster.problems(standby))
+    primary.query("SELECT pg_drop_replication_slot('feed')")
+    wait_until("the slot is created again", lambda: primary.query(slot_type) == [("logical",)])
+    wait_until("the condition ends", lambda: "consumer_ahead" not in dict(cluster.problems(primary)))

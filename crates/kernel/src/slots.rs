@@ -36,6 +36,7 @@
 //!
 //! - The desired slots: `wanted`, `chain`, `versions`, `changes`, `published`, `memory`.
 //! - Logical slots on standbys: `copy`, `ready`, `readiness`, `consumer`, `activity`, `waited_for`.
+//! - Consumers that would skip changes: `stopped`.
 //! - Retained WAL: `retention`, `budget`, `outlook`.
 //! - Warnings: `notes`.
 
@@ -52,6 +53,7 @@ mod published;
 mod readiness;
 mod ready;
 mod retention;
+mod stopped;
 mod versions;
 mod waited_for;
 mod wanted;

@@ -552,6 +552,7 @@ impl<'v> UpkeepPlanner<'v> {
             return;
         }
         let is_urgent = status.consumer_slots != cluster.status.consumer_slots
+            || status.stopped_slots != cluster.status.stopped_slots
             || status.is_unfenced != cluster.status.is_unfenced
             || flushed::is_urgent(self.view, cluster, &status);
         if self.now < due && !is_urgent {

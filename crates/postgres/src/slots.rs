@@ -11,5 +11,6 @@ mod logical_advance;
 pub(crate) mod marks;
 mod sessions;
 pub(crate) mod slot_files;
+mod slot_watch;
 pub(crate) mod snapshots;
 pub mod state_file;

@@ -61,6 +61,10 @@ impl World {
                 continue;
             };
             if vacuums {
+                // Not at once, so that a stop can outlast its primary.
+                if !reads {
+                    data.logical.drop_placeholders();
+                }
                 let horizon = data.logical.needs().unwrap_or(data.wal_end);
                 data.logical.vacuumed = data.logical.vacuumed.max(horizon);
             }

@@ -35,6 +35,8 @@ pub struct Slots {
     pub confirmed: Confirmed,
     /// Which logical slots were created by slot synchronization.
     pub synced: [bool; SLOTS.len()],
+    /// Which names a placeholder has taken, in order to stop the consumer.
+    pub stopped: [bool; SLOTS.len()],
     /// The flush position of each standby, by slot name.
     pub flushed: BTreeMap<String, u64>,
     /// The catalog horizon from each standby's hot standby feedback, by slot name.
@@ -77,7 +79,14 @@ impl Slots {
         let there =
             there.filter_map(|((name, confirmed), synced)| Some((*name, confirmed?, synced)));
         let managed = !self.is_foreign;
-        there.map(move |(name, confirmed, synced)| SeenSlot {
+        let stopped = SLOTS.iter().zip(self.stopped).filter(|(_, it)| *it);
+        let placeholders = stopped.map(|(name, _)| SeenSlot {
+            name: (*name).to_owned(),
+            physical: true,
+            stops_consumer: true,
+            ..SeenSlot::default()
+        });
+        let logical = there.map(move |(name, confirmed, synced)| SeenSlot {
             failover: native_sync,
             synced: native_sync && in_recovery && synced,
             name: name.to_owned(),
@@ -88,7 +97,13 @@ impl Slots {
             confirmed: Some(Lsn(confirmed)),
             catalog_xmin: Some(xid(confirmed)),
             ..SeenSlot::default()
-        })
+        });
+        logical.chain(placeholders)
+    }
+
+    /// The operator reinitializes each stopped consumer.
+    pub fn drop_placeholders(&mut self) {
+        self.stopped = Default::default();
     }
 
     /// The oldest catalog horizon of the local slots and the downstream standbys.
@@ -218,15 +233,23 @@ impl World {
             }
             SlotChange::Drop { name, .. } => {
                 if let Some(slot) = number_of(name) {
-                    data.logical.confirmed[slot] = None;
+                    (data.logical.confirmed[slot], data.logical.stopped[slot]) = (None, false);
                 }
                 data.slots.remove(name);
                 data.logical.marks.remove(name);
                 data.logical.flushed.remove(name);
             }
-            // The simulated operator reinitializes a stopped consumer at once.
-            SlotChange::CreateLogical { name, .. } | SlotChange::StopConsumer { name } => {
-                let absent = number_of(name).filter(|slot| data.logical.confirmed[*slot].is_none());
+            SlotChange::StopConsumer { name } => {
+                if let Some(slot) = number_of(name) {
+                    (data.logical.confirmed[slot], data.logical.stopped[slot]) = (None, true);
+                    self.trace.count("happened:logical consumer stopped");
+                }
+            }
+            SlotChange::CreateLogical { name, .. } => {
+                let is_absent = |it: &usize| {
+                    data.logical.confirmed[*it].is_none() && !data.logical.stopped[*it]
+                };
+                let absent = number_of(name).filter(is_absent);
                 let Some(slot) = absent.filter(|_| !in_recovery) else {
                     return;
                 };

@@ -80,6 +80,9 @@ pub struct StatusKey {
     /// oldest first.
     pub abandoned_timelines: Vec<Timeline>,
     pub consumer_slots: BTreeMap<String, crate::ConsumerSlot>,
+    /// The logical slots whose consumers would skip changes, with the timeline of the last primary
+    /// that has stopped each.
+    pub stopped_slots: BTreeMap<String, Option<Timeline>>,
     /// The last timeline that began for each cause.
     pub origins: Vec<TimelineOrigin>,
     /// Written by `pgherd store recover`, and removed by the first primary.

@@ -133,6 +133,9 @@ impl Xid {
     }
 }
 
+/// Begins the name of a copy that keeps a logical slot's changes since a promotion.
+pub const KEPT_COPY_PREFIX: &str = "pgherd_kept_";
+
 /// An observed replication slot.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SeenSlot {
@@ -216,8 +219,7 @@ pub enum SlotChange {
         /// Have the server synchronize the slot to standbys (PostgreSQL 17 and later).
         failover: bool,
     },
-    /// Stop the consumer of a logical slot that was lost in a failover, by creating a physical slot
-    /// with its name.
+    /// Stop a consumer that would skip changes, by giving the name of its slot to a physical one.
     StopConsumer { name: String },
     /// Set `failover` on a logical slot (PostgreSQL 17 and later). Its consumer is disconnected.
     EnableFailover { name: String },

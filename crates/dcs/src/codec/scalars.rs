@@ -24,6 +24,7 @@ const EARLY_FAILOVERS: &str = "pgherd_early_failovers";
 const ORIGINS: &str = "pgherd_origins";
 const RECOVERY: &str = "pgherd_recovery";
 const CONSUMER_SLOTS: &str = "pgherd_consumer_slots";
+const STOPPED_SLOTS: &str = "pgherd_stopped_slots";
 const ABANDONED_TIMELINES: &str = "pgherd_abandoned_timelines";
 
 pub(super) fn initialize(value: &[u8], lease: Option<LeaseId>, faults: &mut Faults) -> Initialize {
@@ -89,6 +90,7 @@ pub(super) fn status(value: &[u8], faults: &mut Faults) -> StatusKey {
         padding: own_field(&document, PADDING).map(|(start, end)| WalPadding { start, end }),
         early_failovers: timelines(&document, EARLY_FAILOVERS),
         consumer_slots: own_field(&document, CONSUMER_SLOTS).unwrap_or_default(),
+        stopped_slots: own_field(&document, STOPPED_SLOTS).unwrap_or_default(),
         abandoned_timelines: timelines(&document, ABANDONED_TIMELINES),
         origins: own_field(&document, ORIGINS).unwrap_or_default(),
         recovery: own_field(&document, RECOVERY),
@@ -203,6 +205,12 @@ pub fn encode_status(status: &StatusKey) -> Vec<u8> {
     }
     if let Some(recovery) = &status.recovery {
         document.insert(RECOVERY.into(), serde_json::json!(recovery));
+    }
+    if !status.stopped_slots.is_empty() {
+        document.insert(
+            STOPPED_SLOTS.into(),
+            serde_json::json!(status.stopped_slots),
+        );
     }
     if !status.consumer_slots.is_empty() {
         document.insert(

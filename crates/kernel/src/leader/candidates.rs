@@ -80,6 +80,14 @@ pub enum CandidateSearch {
     Able(Vec<MemberName>),
 }
 
+/// The slot of a stopped consumer, if this server keeps changes from which one can resume.
+fn resumable(running: &pgherd_types::RunningServer) -> Option<&str> {
+    let mut copies = running.retention.temporary_slots.iter();
+    let keeps_changes = copies.any(|it| it.name.starts_with(pgherd_types::KEPT_COPY_PREFIX));
+    let stopped = running.slots.iter().find(|it| it.stops_consumer)?;
+    keeps_changes.then_some(&stopped.name)
+}
+
 /// Searches for members that meet the criteria.
 pub fn find(
     view: &View,
@@ -93,12 +101,10 @@ pub fn find(
     }
     // An operator who requests a failover also accepts the loss of slots.
     let keeps_slots = wanted.slots && !wanted.allow_asynchronous;
-    let mut local_slots = view.running().into_iter().flat_map(|it| &it.slots);
-    if let Some(slot) = local_slots.find(|it| keeps_slots && it.stops_consumer) {
+    if let Some(slot) = view.running().and_then(resumable).filter(|_| keeps_slots) {
         return CandidateSearch::NoCandidate(alloc::format!(
-            "the consumer of slot {} is stopped, and could skip changes on another primary; \
-             first resume it or drop the slot, as pgherd status describes",
-            slot.name
+            "the consumer of slot {slot} is stopped, and only this primary keeps its changes; \
+             first resume it or drop the slots, as pgherd status describes"
         ));
     }
     let fresh = |at: Instant| at >= wanted.requested_after && now < at + ROUND_MAX_AGE;

@@ -1,6 +1,7 @@
 //! Computes the changes that turn the existing slots into the desired slots.
 
 use super::consumer::gets_failover;
+use super::stopped;
 use super::versions::{CAN_ADVANCE, NATIVE_FAILOVER, major_version};
 use super::wanted::{WantedSlot, WantedSlots};
 use crate::View;
@@ -38,10 +39,22 @@ pub(super) fn changes(
     let awaits_list = (view.settings.adopts_slots() || !wants.of_consumers.is_empty())
         && running.in_recovery
         && !(cluster.status_is_leaders && cluster.status.published_by.is_some());
+    let mut unstopped = stopped::pending(view, cluster, running);
+    unstopped.retain(|_, _| !running.in_recovery);
+    let publisher = cluster.status.published_by.as_ref();
+    let is_succeeded = running.in_recovery
+        && cluster.status_is_leaders
+        && publisher.is_some_and(|(name, _)| *name != view.me.name);
     for slot in &running.slots {
         let of_consumer = wants.of_consumers.get(&slot.name);
         match wants.slots.get(&slot.name) {
-            _ if slot.stops_consumer => {}
+            _ if slot.stops_consumer && is_succeeded && drops => {
+                target.changes.push(SlotChange::Drop {
+                    name: slot.name.clone(),
+                    cause: "it stopped a consumer, and another member is now the primary",
+                });
+            }
+            _ if slot.stops_consumer || unstopped.contains_key(&slot.name) => {}
             Some(_) if of_consumer.is_some() && !running.in_recovery => {
                 target
                     .release
@@ -65,9 +78,12 @@ pub(super) fn changes(
         .iter()
         .filter(|(name, _)| running.slots.iter().all(|s| s.name != **name))
         .filter(|(name, _)| !wants.of_consumers.contains_key(*name))
+        .filter(|(name, _)| !unstopped.contains_key(*name))
     {
         target.changes.extend(planner.create(name, &wanted.kind));
     }
+    let stops = (unstopped.into_keys()).map(|name| SlotChange::StopConsumer { name });
+    target.changes.splice(0..0, stops);
     target.forget = running
         .slots_gone
         .iter()
@@ -262,13 +278,6 @@ impl Planner<'_> {
             }),
             // A standby copies the slot from the leader instead.
             SlotKind::Logical(_) if self.running.in_recovery => None,
-            SlotKind::Logical(_)
-                if self.view.slots.expected.contains(name)
-                    && self.view.settings.stops_consumers() =>
-            {
-                let name = name.to_owned();
-                Some(SlotChange::StopConsumer { name })
-            }
             SlotKind::Logical(decoding) => Some(SlotChange::CreateLogical {
                 name: name.to_owned(),
                 decoding: decoding.clone(),

@@ -40,6 +40,7 @@ pub fn status(view: &View, cluster: &Cluster, running: &RunningServer, now: Inst
         slots,
         retain_slots,
         consumer_slots: super::consumer::current(view, cluster),
+        stopped_slots: super::stopped::published(view, cluster, running),
         ..status
     }
 }

@@ -1,16 +1,16 @@
 //! Creates, drops and advances replication slots as requested by the coordinator. If one change
 //! fails, its error is reported for that slot, and the other changes are still applied.
 
-use super::consumer_reports::report_lost;
+use super::consumer_reports::{remove_report, report_lost};
 use super::decoding_start::is_in_time;
 use super::logical_advance::{Advance, advance_logical};
 use super::sessions::Sessions;
-use super::{leader, snapshots};
+use super::{consumer_stop, leader, snapshots};
 use crate::process::error::Outcome;
 use crate::server::Postgres;
 use crate::server::session::{STATEMENT_TIMEOUT, Session, own_address};
 use crate::settings::libraries::{INSTALL_HINT, allow_hint};
-use crate::sql::{kept_changes, slot_queries};
+use crate::sql::slot_queries;
 use pgherd_process::task::spawn_blocking;
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{
@@ -149,6 +149,7 @@ async fn apply_change(
             log::info!("dropped replication slot {name} ({what}): {cause}");
             let name = name.clone();
             on_disk(server, move |server| {
+                remove_report(server, &name)?;
                 server.managed_slots.remove(&server.state, [&name])
             })
             .await
@@ -176,7 +177,7 @@ async fn apply_change(
             Ok(())
         }
         SlotChange::StopConsumer { name } => {
-            kept_changes::occupy(sessions.of(None).await?, name).await?;
+            consumer_stop::stop(server, name).await?;
             let name = name.clone();
             on_disk(server, move |server| report_lost(server, &name))
                 .await

@@ -5,28 +5,29 @@
 //! slot shows this only until the new WAL has passed the position. The request stays visible in
 //! `pg_stat_activity`, so the first one after a promotion is compared with the switch point.
 //!
-//! By default the consumer is also stopped ([`consumer_stop`]).
+//! By default the consumer is also stopped ([`consumer_stop`]). That must happen before its first
+//! change is sent, so the start of decoding triggers the comparison ([`SlotWatch`]).
 
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
 use crate::slots::consumer_reports::{Reports, Stored, publish, save};
 use crate::slots::consumer_stop;
+use crate::slots::slot_watch::SlotWatch;
 use crate::sql::consumer_positions::{self, ConsumerPosition};
 use crate::sql::kept_changes::copy_of;
+use futures_util::future::OptionFuture;
 use pgherd_process::task::spawn_blocking;
-use pgherd_types::{Lsn, PostgresState, RunningServer};
+use pgherd_types::{Lsn, PostgresState, RunningServer, log_warning};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
-/// Short, because a consumer's second request cannot be distinguished from its first.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A consumer that is ahead receives later changes until it is stopped.
-const FIRST_INTERVAL: Duration = Duration::from_millis(50);
-const FIRST_PERIOD: Duration = Duration::from_secs(60);
+/// How long another request of a missed consumer is awaited.
+const MISSED_PERIOD: Duration = Duration::from_secs(60);
 
 /// Checks in the background while a consumer is unchecked or reported.
 #[derive(Debug, Default)]
@@ -124,8 +125,19 @@ struct Progress {
     copied: BTreeSet<String>,
     /// How long another request of each missed consumer is awaited.
     missed_until: BTreeMap<String, Instant>,
-    /// Until then, consumers are likely to reconnect.
-    hurries_until: Option<Instant>,
+    /// Exists while a consumer is unchecked.
+    watch: Option<SlotWatch>,
+}
+
+impl Progress {
+    fn watch(&mut self, server: &Postgres, slots: &BTreeSet<String>) -> std::io::Result<()> {
+        let known = self.watch.take();
+        if slots.is_empty() {
+            return Ok(());
+        }
+        let watch = self.watch.insert(known.map_or_else(SlotWatch::new, Ok)?);
+        slots.iter().try_for_each(|slot| watch.add(server, slot))
+    }
 }
 
 async fn run(server: Arc<Postgres>, mut role: watch::Receiver<Option<Role>>) {
@@ -137,13 +149,12 @@ async fn run(server: Arc<Postgres>, mut role: watch::Receiver<Option<Role>>) {
             log::debug!("could not check the consumers of logical slots: {cause}");
         }
         if is_pending.unwrap_or(true) {
-            let hurries = progress.hurries_until > Some(Instant::now());
-            let interval = if hurries {
-                FIRST_INTERVAL
-            } else {
-                CHECK_INTERVAL
-            };
-            let _ = timeout(interval, role.changed()).await;
+            let opened = OptionFuture::from(progress.watch.as_ref().map(SlotWatch::opened));
+            tokio::select! {
+                Some(Ok(())) = opened => {}
+                Ok(()) = role.changed() => {}
+                () = sleep(CHECK_INTERVAL) => {}
+            }
         } else if role.changed().await.is_err() {
             return;
         }
@@ -184,14 +195,20 @@ async fn check(
     let (kept, mut uncopied): (Vec<_>, Vec<_>) = unreported.partition(|it| stored.has_copy(it));
     progress.copied.extend(kept.iter().copied().cloned());
     uncopied.retain(|it| guards && progress.copied.insert((*it).clone()));
-    if !uncopied.is_empty() {
-        progress.hurries_until = Some(Instant::now() + FIRST_PERIOD);
-        consumer_stop::keep_changes(server, &uncopied).await;
-    } else if let Some(slot) = kept.last() {
+    consumer_stop::keep_changes(server, &uncopied).await;
+    if let Err(cause) = progress.watch(server, &stored.unchecked)
+        && !uncopied.is_empty()
+    {
+        log_warning!(
+            "could not watch the logical slots: {cause}; a consumer that is ahead can receive changes for a second before it is stopped",
+            hint = "raise fs.inotify.max_user_instances and fs.inotify.max_user_watches"
+        );
+    }
+    let is_pending = compare(server, &primary, &stored, progress).await? || is_pending;
+    if let Some(slot) = kept.last().filter(|it| !progress.unstopped.contains(**it)) {
         let freed = consumer_stop::free_slot(server, slot).await;
         freed.tried(|| format!("drop the copy of {slot}"))?;
     }
-    let is_pending = compare(server, &primary, &stored, progress).await? || is_pending;
     // A copy shows that an earlier agent meant to stop this consumer.
     let interrupted =
         (stored.ahead.iter()).filter(|it| reports.contains_key(*it) && stored.has_copy(it));
@@ -241,8 +258,7 @@ async fn compare(
         // consumer that uses SQL functions makes none.
         if found == Verdict::Missed {
             let until = *(progress.missed_until.entry(slot.clone()))
-                .or_insert_with(|| Instant::now() + FIRST_PERIOD);
-            progress.hurries_until = progress.hurries_until.max(Some(until));
+                .or_insert_with(|| Instant::now() + MISSED_PERIOD);
             if Instant::now() >= until {
                 found = Verdict::NotAhead;
             }
@@ -251,6 +267,10 @@ async fn compare(
             Verdict::Ahead { position, wal_end }
                 if is_unchecked || !stored.ahead.contains(slot) =>
             {
+                if server.dynamic().settings.stops_consumers() {
+                    let closed = consumer_stop::disconnect(server, slot).await;
+                    closed.tried(|| format!("disconnect the consumer of {slot}"))?;
+                }
                 // The consumer may have moved the slot before it was copied.
                 let copy = copy_of(slot);
                 if consumers

@@ -72,7 +72,7 @@ pub(super) fn save(
     found: &Reports,
 ) -> Outcome<()> {
     for slot in dropped {
-        files::remove(&report_dir(server).join(slot))?;
+        remove_report(server, slot)?;
     }
     for slot in checked {
         Mark::Ahead.remove(server, slot)?;
@@ -90,10 +90,14 @@ pub(super) fn save(
 /// Call this once a physical slot has taken the name.
 pub(super) fn report_lost(server: &Postgres, slot: &str) -> Outcome<()> {
     let text = format!(
-        "the logical slot {slot} was lost in a failover, because this member had no copy of it, so \
-         its consumer would skip changes"
+        "the logical slot {slot} was lost in a failover, or its consumer was stopped on a former \
+         primary, so that consumer would skip changes"
     );
     write_report(server, slot, &text)
+}
+
+pub(super) fn remove_report(server: &Postgres, slot: &str) -> Outcome<()> {
+    files::remove(&report_dir(server).join(slot))
 }
 
 fn write_report(server: &Postgres, slot: &str, text: &str) -> Outcome<()> {

@@ -59,6 +59,11 @@ fn warn_of_shortage(slot: &str) {
     );
 }
 
+pub(super) async fn disconnect(server: &Postgres, slot: &str) -> Result<(), SqlError> {
+    let session = queries::reuse_or_open(server).await?;
+    kept_changes::disconnect(&session, slot).await.map(drop)
+}
+
 pub(super) async fn stop(server: &Postgres, slot: &str) -> Result<(), SqlError> {
     let session = queries::reuse_or_open(server).await?;
     for _ in 0..RELEASE_ATTEMPTS {

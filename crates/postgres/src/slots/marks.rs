@@ -57,7 +57,7 @@ impl Mark {
     }
 }
 
-fn directory(server: &Postgres) -> PathBuf {
+pub(super) fn directory(server: &Postgres) -> PathBuf {
     server.options.data_dir.join("pg_replslot")
 }
 

@@ -3,10 +3,10 @@
 
 use crate::server::session::{STATEMENT_TIMEOUT, Session, literal};
 use pgherd_sql_client::error::SqlError;
+use pgherd_types::KEPT_COPY_PREFIX;
 use std::collections::BTreeMap;
 use tokio_postgres::SimpleQueryRow;
 
-const PREFIX: &str = "pgherd_kept_";
 const NAME_MAX: usize = 63;
 /// The copies leave this many slots free: a new member needs its own, and one for its base backup.
 const SPARE_SLOTS: u32 = 2;
@@ -14,7 +14,7 @@ const FREE_SLOTS: &str = "current_setting('max_replication_slots')::int - (SELEC
 
 /// The name of the copy that keeps this slot's changes since the promotion.
 pub(crate) fn copy_of(slot: &str) -> String {
-    let name = format!("{PREFIX}{slot}");
+    let name = format!("{KEPT_COPY_PREFIX}{slot}");
     match name.len() <= NAME_MAX {
         true => name,
         false => format!("{name:.54}_{:08x}", crc32c::crc32c(slot.as_bytes())),
@@ -22,7 +22,7 @@ pub(crate) fn copy_of(slot: &str) -> String {
 }
 
 pub(crate) fn is_kept_copy(slot: &str) -> bool {
-    slot.starts_with(PREFIX)
+    slot.starts_with(KEPT_COPY_PREFIX)
 }
 
 /// The database of each logical slot.
@@ -50,29 +50,29 @@ pub(crate) async fn drop_if_scarce(session: &Session, slot: &str) -> Result<bool
     Ok(!session.rows(&query, STATEMENT_TIMEOUT).await?.is_empty())
 }
 
-/// Replaces the slot by a physical one, which the consumer can neither read nor create again. Returns
-/// false if the slot is in use; its consumer has then been disconnected.
-pub(crate) async fn stop(session: &Session, slot: &str) -> Result<bool, SqlError> {
-    let name = literal(slot);
-    let slots =
-        format!("FROM pg_replication_slots WHERE slot_name = {name} AND slot_type = 'logical'");
-    let terminate = format!("SELECT pg_terminate_backend(active_pid) {slots} AND active");
-    if !session.column(&terminate).await?.is_empty() {
-        return Ok(false);
-    }
-    let replace = format!(
-        "SELECT pg_drop_replication_slot({name}), pg_create_physical_replication_slot({name}) {slots}"
-    );
-    (session.rows(&replace, STATEMENT_TIMEOUT).await).map(|_| true)
-}
-
-/// Takes the name of a lost slot in the same way.
-pub(crate) async fn occupy(session: &Session, slot: &str) -> Result<(), SqlError> {
+/// Returns whether the logical slot was in use.
+pub(crate) async fn disconnect(session: &Session, slot: &str) -> Result<bool, SqlError> {
     let query = format!(
-        "SELECT pg_create_physical_replication_slot({})",
+        "SELECT pg_terminate_backend(active_pid) FROM pg_get_replication_slots() \
+         WHERE slot_name = {} AND slot_type = 'logical' AND active",
         literal(slot)
     );
-    session.rows(&query, STATEMENT_TIMEOUT).await.map(drop)
+    Ok(!session.column(&query).await?.is_empty())
+}
+
+/// Gives the name to a physical slot, which the consumer can neither read nor create again. Returns
+/// false if the logical slot is in use; its consumer has then been disconnected.
+pub(crate) async fn stop(session: &Session, slot: &str) -> Result<bool, SqlError> {
+    if disconnect(session, slot).await? {
+        return Ok(false);
+    }
+    let name = literal(slot);
+    let slots = format!("FROM pg_replication_slots WHERE slot_name = {name}");
+    let replace = format!(
+        "SELECT pg_drop_replication_slot({name}) {slots} AND slot_type = 'logical'; \
+         SELECT pg_create_physical_replication_slot({name}) WHERE NOT EXISTS (SELECT {slots})"
+    );
+    (session.rows(&replace, STATEMENT_TIMEOUT).await).map(|_| true)
 }
 
 /// For the operator. In one statement, so that nothing else creates the slot in between.

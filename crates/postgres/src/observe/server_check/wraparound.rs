@@ -22,7 +22,7 @@ const HOLDER: &str = "SELECT holder, remedy FROM (
     SELECT age(transaction), 1, format('the prepared transaction %L in database %s', gid, database),
       'run COMMIT PREPARED or ROLLBACK PREPARED' FROM pg_prepared_xacts
   UNION ALL
-    SELECT greatest(age(xmin), age(catalog_xmin)), 3 + starts_with(slot_name, 'pgherd_kept_')::int,
+    SELECT greatest(age(xmin), age(catalog_xmin)), 3 + starts_with(slot_name, '{prefix}')::int,
       'the replication slot ' || slot_name,
       'let the slot''s consumer or standby advance, or drop the slot' FROM pg_replication_slots
   UNION ALL
@@ -52,7 +52,8 @@ pub(super) async fn check(session: &Session) -> Result<Vec<Finding>, SqlError> {
             ),
         };
         let cause = format!("{state} a wraparound of {counter} IDs in database {database}");
-        let holders = session.rows(HOLDER, STATEMENT_TIMEOUT).await?;
+        let query = HOLDER.replace("{prefix}", pgherd_types::KEPT_COPY_PREFIX);
+        let holders = session.rows(&query, STATEMENT_TIMEOUT).await?;
         let error = match holders.first().and_then(|it| it.get(0).zip(it.get(1))) {
             Some((holder, remedy)) => err!(
                 "{cause}; {holder} holds back vacuum",
