@@ -10,7 +10,7 @@ import contextlib
 import os
 import subprocess
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
 
@@ -18,6 +18,7 @@ from harness.clients import Session, query_value
 from harness.cluster import Cluster
 from harness.disks import Disk
 from harness.io_limit import IoLimit
+from harness.network import HUB
 from harness.network_cluster import NetworkCluster
 from harness.node import Node
 from harness.paths import save_logs
@@ -27,17 +28,17 @@ MB = 10**6
 LINK_MBIT = 100
 # Fits into the default `shared_buffers`.
 DIRTY_BYTES = 100 * MB
+DISK_BYTES = 2 << 30
 STATEMENT_TIMEOUT_S = 300
 TABLESPACE = "separate"
 
-_DISK_BYTES = 2 << 30
 _PAGE_BYTES = 8192
 _PROCESS_POLL_INTERVAL_S = 0.2
 _TABLES_PER_TRANSACTION = 500
 
 
 @contextlib.contextmanager
-def own_disks(cluster: Cluster, size_bytes: int = _DISK_BYTES) -> Iterator[None]:
+def own_disks(cluster: Cluster, size_bytes: int = DISK_BYTES) -> Iterator[None]:
     """Puts each data directory on a loop device, which an I/O limit needs. Enter it before the cluster."""
     with contextlib.ExitStack() as stack:
         for node in cluster.nodes:
@@ -92,6 +93,20 @@ def shaped_links(cluster: NetworkCluster, mbit: int = LINK_MBIT) -> Iterator[Non
         yield
 
 
+@contextlib.contextmanager
+def slow_downlinks(cluster: NetworkCluster, nodes: Sequence[Node], mbit: int) -> Iterator[None]:
+    """Limits the rate at which each of these machines receives. The other receivers of the same sender are not affected."""
+
+    def qdisc(node: Node, action: str, *options: str) -> None:
+        subprocess.run(cluster.network.command(HUB, ["tc", "qdisc", action, "dev", node.name, "root", *options]), check=True)
+
+    with contextlib.ExitStack() as repairs:
+        for node in nodes:
+            qdisc(node, "add", "tbf", "rate", f"{mbit}mbit", "burst", "32kb", "latency", "50ms")
+            repairs.callback(qdisc, node, "del")
+        yield
+
+
 def slow_disk(node: Node, bytes_per_second: int, except_checkpointer: bool = False) -> AbstractContextManager[None]:
     """All PostgreSQL processes of a node share this write rate. Commits queue behind a checkpoint's writes.
 
@@ -101,7 +116,12 @@ def slow_disk(node: Node, bytes_per_second: int, except_checkpointer: bool = Fal
     def postmaster_first() -> list[int]:
         return sorted(pid for pid in node.postgres_pids() if not (except_checkpointer and _is_checkpointer(pid)))
 
-    return _limited(node, bytes_per_second, postmaster_first)
+    return _limited(node, postmaster_first, bytes_per_second)
+
+
+def limited_operations(node: Node, operations_per_second: int) -> AbstractContextManager[None]:
+    """All PostgreSQL processes of a node share this number of reads, and this number of writes."""
+    return _limited(node, lambda: sorted(node.postgres_pids()), operations_per_second=operations_per_second)
 
 
 def slow_checkpointer(node: Node, bytes_per_second: int) -> AbstractContextManager[None]:
@@ -110,7 +130,7 @@ def slow_checkpointer(node: Node, bytes_per_second: int) -> AbstractContextManag
     def checkpointer() -> list[int]:
         return [pid for pid in node.postgres_pids() if _is_checkpointer(pid)]
 
-    return _limited(node, bytes_per_second, checkpointer)
+    return _limited(node, checkpointer, bytes_per_second)
 
 
 def _is_checkpointer(pid: int) -> bool:
@@ -126,7 +146,7 @@ def _title(pid: int) -> bytes:
 
 
 @contextlib.contextmanager
-def _limited(node: Node, bytes_per_second: int, find: Callable[[], list[int]]) -> Iterator[None]:
+def _limited(node: Node, find: Callable[[], list[int]], bytes_per_second: int | None = None, operations_per_second: int | None = None) -> Iterator[None]:
     """The limit survives restarts: `find` is called again when the first of its processes has exited."""
     stopping = threading.Event()
 
@@ -136,7 +156,7 @@ def _limited(node: Node, bytes_per_second: int, find: Callable[[], list[int]]) -
                 limit.add(pids := find())
 
     assert node.data_dir.parent.is_mount(), f"the data directory of {node} is not on its own disk; use own_disks()"
-    with IoLimit(node.data_dir.parent, bytes_per_second) as limit:
+    with IoLimit(node.data_dir.parent, bytes_per_second, operations_per_second) as limit:
         limit.add(initial := find())
         thread = threading.Thread(target=follow_restarts, args=(initial,), daemon=True)
         thread.start()

@@ -1,6 +1,7 @@
 """Work that is slow but advances. The suite `large` and the benchmark `slow` share these scenarios. Requires root."""
 
 import contextlib
+import json
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -14,7 +15,7 @@ from harness.disturbances import DEFAULT_TTL, FAILOVER_TIMEOUT_S, Machines
 from harness.impact import server_start
 from harness.network import entered
 from harness.node import Node
-from harness.products import Product
+from harness.products import PGHERD, Product
 from harness.slow import (
     DIRTY_BYTES,
     LINK_MBIT,
@@ -27,7 +28,7 @@ from harness.slow import (
     slow_disk,
     write_ballast_synchronously,
 )
-from harness.slow_cluster import Measurement, Outcome, running_cluster
+from harness.slow_cluster import DEFAULT_LAYOUT, Layout, Measurement, Outcome, running_cluster
 from harness.wait import wait_until
 
 # Twice as long as the slowest scenario should take.
@@ -47,15 +48,16 @@ class Scenario:
     # Starts the measurement, and returns after all limits have been removed.
     action: Callable[[Measurement], None]
     init_options: Sequence[str] = ()
+    layout: Layout = DEFAULT_LAYOUT
 
     def run(self, home: Path, product: Product, pgherd: Product) -> Outcome:
-        """Uses a new cluster of three databases. `pgherd` generates the configuration for either product."""
-        with running_cluster(home, product, pgherd, init_options=self.init_options) as cluster, Measurement(cluster) as measurement:
+        """Uses a new cluster. `pgherd` generates the configuration for either product."""
+        with running_cluster(home, product, pgherd, self.init_options, self.layout) as cluster, Measurement(cluster) as measurement:
             self.action(measurement)
             return measurement.finish()
 
 
-def _command(measurement: Measurement, name: str, *arguments: str) -> str:
+def run_command(measurement: Measurement, name: str, *arguments: str) -> str:
     """Runs pgherd or patronictl once on a standby's machine. Returns the output of a failure, or an empty string."""
     cluster = measurement.cluster
     node = cluster.others(measurement.primary)[-1]
@@ -67,7 +69,7 @@ def _command(measurement: Measurement, name: str, *arguments: str) -> str:
 
 
 def _require(measurement: Measurement, name: str, *arguments: str) -> None:
-    if error := _command(measurement, name, *arguments):
+    if error := run_command(measurement, name, *arguments):
         measurement.errors.append(error)
 
 
@@ -75,10 +77,10 @@ def _candidate(measurement: Measurement) -> Node:
     return measurement.cluster.synchronous_standbys()[0]
 
 
-def switch_over(measurement: Measurement) -> None:
+def switch_over(measurement: Measurement, candidate: Node | None = None) -> None:
     cluster, primary = measurement.cluster, measurement.primary
     started_at = server_start(primary)
-    _require(measurement, "switchover", "--candidate", _candidate(measurement).name)
+    _require(measurement, "switchover", "--candidate", (candidate or _candidate(measurement)).name)
 
     # patronictl returns before a long switchover has ended.
     def has_ended() -> bool:
@@ -93,7 +95,7 @@ def _restart(measurement: Measurement) -> None:
     _require(measurement, "restart", measurement.primary.name)
 
 
-def _stop_agent(measurement: Measurement) -> None:
+def stop_agent(measurement: Measurement) -> None:
     if code := measurement.primary.terminate(OPERATION_TIMEOUT_S):
         measurement.errors.append(f"the agent exited with {code}")
     # Otherwise the agent could start again before another member has taken over.
@@ -101,21 +103,21 @@ def _stop_agent(measurement: Measurement) -> None:
     wait_until("a new primary", lambda: any(node.rest.healthy("/primary") for node in standbys), FAILOVER_TIMEOUT_S)
 
 
-def _is_checkpointing(node: Node) -> bool:
+def is_checkpointing(node: Node) -> bool:
     return query_value(node.conninfo(), "SELECT wait_event IS DISTINCT FROM 'CheckpointerMain' FROM pg_stat_activity WHERE backend_type = 'checkpointer'")
 
 
 def _cancel_switchover(measurement: Measurement) -> None:
     primary = measurement.primary
     with ThreadPoolExecutor() as executor:
-        switchover = executor.submit(_command, measurement, "switchover", "--candidate", _candidate(measurement).name)
-        wait_until("the checkpoint begins", lambda: _is_checkpointing(primary))
+        switchover = executor.submit(run_command, measurement, "switchover", "--candidate", _candidate(measurement).name)
+        wait_until("the checkpoint begins", lambda: is_checkpointing(primary))
         measurement.wait_for_commits()
         _require(measurement, "flush", "switchover")
         if not switchover.result():
             measurement.errors.append("the canceled switchover reported success")
     # PostgreSQL cannot cancel a checkpoint, and a shutdown could still follow it.
-    wait_until("the checkpoint ends", lambda: not _is_checkpointing(primary), OPERATION_TIMEOUT_S, interval=0.5)
+    wait_until("the checkpoint ends", lambda: not is_checkpointing(primary), OPERATION_TIMEOUT_S, interval=0.5)
 
 
 def _with_checkpoint(name: str, label: str, seconds: int, operation: Callable[[Measurement], None]) -> Scenario:
@@ -140,7 +142,19 @@ def restart(checkpoint_s: int) -> Scenario:
 
 
 def agent_stop(checkpoint_s: int) -> Scenario:
-    return _with_checkpoint("stop", "stop of the primary's agent", checkpoint_s, _stop_agent)
+    return _with_checkpoint("stop", "stop of the primary's agent", checkpoint_s, stop_agent)
+
+
+def _reported_downtime_s(measurement: Measurement) -> float:
+    """The duration of the last leader change according to `pgherd history`."""
+
+    def last_row() -> dict[str, float] | None:
+        rows = json.loads(measurement.cluster.cli("history", "--extended", "--format", "json").stdout or "[]")
+        return rows[-1] if rows and rows[-1]["Total ms"] is not None else None
+
+    row = wait_until("the history has the duration", last_row, interval=1)
+    measurement.log(f"history: {row}")
+    return row["Total ms"] / 1000
 
 
 def _leave_slow_volume(measurement: Measurement) -> None:
@@ -148,6 +162,8 @@ def _leave_slow_volume(measurement: Measurement) -> None:
     with slow_disk(measurement.primary, 2 * MB):
         measurement.start()
         switch_over(measurement)
+    if measurement.primary.product.name == PGHERD:
+        measurement.figures["reported_downtime_s"] = _reported_downtime_s(measurement)
 
 
 def load_bulk(session: Session, size_bytes: int) -> None:
@@ -247,7 +263,7 @@ def _stop_behind_load(measurement: Measurement) -> None:
         session.query(CREATE_BULK)
         measurement.start()
         load_bulk(session, 150 * MB)
-        _stop_agent(measurement)
+        stop_agent(measurement)
 
 
 def _fail_over_without_standby(measurement: Measurement) -> None:

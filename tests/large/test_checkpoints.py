@@ -18,6 +18,8 @@ Measure = Callable[[Scenario], Outcome]
 MAX_DOWNTIME_S = 5
 # Longer than `ttl`.
 CHECKPOINT_S = 40
+SLOW_VOLUME_DOWNTIME_S = 10
+HISTORY_TOLERANCE_S = 3
 
 
 def assert_no_outage(outcome: Outcome, checkpoint_s: int) -> None:
@@ -64,9 +66,11 @@ def test_canceled_switchover(measure: Measure) -> None:
 def test_switchover_away_from_a_slow_volume(measure: Measure) -> None:
     outcome = measure(slow_scenarios.SLOW_VOLUME)
     assert outcome.lost_commits == 0
+    assert outcome.write_gap_s <= SLOW_VOLUME_DOWNTIME_S
     assert not outcome.unclean_stop
     assert not outcome.error
     assert outcome.primary == "moved"
+    assert outcome.figures["reported_downtime_s"] == pytest.approx(outcome.write_gap_s, abs=HISTORY_TOLERANCE_S)
 
 
 def test_commits_do_not_wait_for_the_checkpoint_after_a_promotion(measure: Measure) -> None:
