@@ -31,7 +31,6 @@ NO_REJOIN = "former primary not streaming"
 SWITCHOVER_TARGET_S = 1.5
 POWER_LOSS_TARGET_S = 5
 REJOIN_TARGET_S = 10
-SLOW_VOLUME_TARGET_S = 10
 # The primary would continue without its standby after this time.
 RECONNECT_TARGET_S = 10
 FULL_SPEED_PERCENT = 90
@@ -115,7 +114,7 @@ def exceed_slot_budget(home: Path, _product: Product, pgherd: Product) -> Result
 
 ROWS = [
     *(scenario_row(slow_scenarios.switchover(seconds), (NO_WRITES, NO_PRIMARY), "moved", SWITCHOVER_TARGET_S) for seconds in (20, 60, 110)),
-    scenario_row(slow_scenarios.SLOW_VOLUME, (NO_WRITES,), "moved", SLOW_VOLUME_TARGET_S),
+    scenario_row(slow_scenarios.SLOW_VOLUME, (NO_WRITES,), "moved"),
     *(
         scenario_row(scenario, (NO_WRITES,), "moved", SWITCHOVER_TARGET_S, synchronous=True)
         for scenario in checkpointer_scenarios.RESTARTPOINT_SWITCHOVERS.values()

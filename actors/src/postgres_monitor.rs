@@ -44,6 +44,7 @@ pub struct PostgresMonitor {
     subscriptions: SubscriptionGuard,
     server_check: ServerCheck,
     consumer_check: ConsumerCheck,
+    lacks_stream: watch::Sender<bool>,
     host_trigger: watch::Sender<Trigger>,
     cache_trigger: watch::Sender<cache_keeper::Trigger>,
     finding_wal_end: bool,
@@ -79,6 +80,7 @@ impl PostgresMonitor {
             subscriptions: SubscriptionGuard::default(),
             server_check: ServerCheck::default(),
             consumer_check: ConsumerCheck::default(),
+            lacks_stream: watch::Sender::default(),
             host_trigger: watch::Sender::default(),
             cache_trigger: watch::Sender::default(),
             finding_wal_end: false,
@@ -165,6 +167,12 @@ impl PostgresMonitor {
         }
         self.server_check.observed(self.observer.server(), &state);
         self.consumer_check.observed(self.observer.server(), &state);
+        let lacks_stream = match &state.server {
+            Server::Running(it) | Server::WarmStandby(it) => it.in_recovery && !it.streaming,
+            other => *other == Server::Starting,
+        };
+        (self.lacks_stream)
+            .send_if_modified(|it| std::mem::replace(it, lacks_stream) != lacks_stream);
         let in_recovery = state.running().map(|it| it.in_recovery);
         self.host_trigger.send_if_modified(|it| {
             std::mem::replace(&mut it.in_recovery, in_recovery) != in_recovery
@@ -302,6 +310,11 @@ impl PostgresMonitor {
 impl Actor for PostgresMonitor {
     type Context = Context<Self>;
     fn started(&mut self, ctx: &mut Self::Context) {
+        let (server, lacks_stream) = (
+            self.observer.server().clone(),
+            self.lacks_stream.subscribe(),
+        );
+        pgherd_process::task::spawn(pgherd_postgres::end_hung_restores(server, lacks_stream));
         ctx.set_mailbox_capacity(crate::mailbox::MAILBOX_CAPACITY);
         let findings = self.observer.server().conditions.clone();
         ctx.spawn(findings.publish().into_actor(self));

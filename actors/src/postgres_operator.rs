@@ -330,6 +330,13 @@ impl Handler<OperatorCommand> for PostgresOperator {
                 self.server.set_leads_standby_cluster(leads);
                 self.rewrite_config(ctx);
             }
+            OperatorCommand::SetSyncFlag(is_on) => {
+                self.server.set_sync_flag(is_on);
+                self.rewrite_config(ctx);
+            }
+            OperatorCommand::CheckpointForRewind => {
+                task::spawn(pgherd_postgres::checkpoint_for_rewind(self.server.clone()));
+            }
             OperatorCommand::SetStandbyFeedback(feedback) => {
                 self.server
                     .set_standby_feedback(feedback.rows, feedback.copies);

@@ -76,7 +76,7 @@ async fn align(
         spawn_blocking(move || free_full_volume(&server)).await?;
     }
     if let Some(bytes) = target.wal_limit {
-        invalidate_slots(server, bytes);
+        invalidate_slots(server, bytes, target.spared.clone());
     }
     let report = align_slots(server, target, || in_time(fence)).await?;
     if target.needs_checkpoint {

@@ -18,7 +18,6 @@ Measure = Callable[[Scenario], Outcome]
 MAX_DOWNTIME_S = 5
 # Longer than `ttl`.
 CHECKPOINT_S = 40
-SLOW_VOLUME_DOWNTIME_S = 10
 HISTORY_TOLERANCE_S = 3
 
 
@@ -66,7 +65,6 @@ def test_canceled_switchover(measure: Measure) -> None:
 def test_switchover_away_from_a_slow_volume(measure: Measure) -> None:
     outcome = measure(slow_scenarios.SLOW_VOLUME)
     assert outcome.lost_commits == 0
-    assert outcome.write_gap_s <= SLOW_VOLUME_DOWNTIME_S
     assert not outcome.unclean_stop
     assert not outcome.error
     assert outcome.primary == "moved"

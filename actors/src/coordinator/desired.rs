@@ -19,6 +19,8 @@ pub(super) struct Sent {
     leads_standby_cluster: bool,
     in_store_recovery: bool,
     foreign_timelines_after: Option<Timeline>,
+    sync_flag: Option<bool>,
+    needs_checkpoint: bool,
     standby_feedback: Option<StandbyFeedback>,
     synchronized_standby_slots: Option<BTreeSet<String>>,
     poolers: PoolerOrder,
@@ -34,6 +36,8 @@ impl Coordinator {
             leads_standby_cluster,
             in_store_recovery,
             foreign_timelines_after: foreign_after,
+            sync_flag,
+            needs_checkpoint,
             standby_feedback,
             native_slot_sync,
             synchronized_standby_slots,
@@ -60,6 +64,14 @@ impl Coordinator {
         }
         if replace(&mut self.sent.foreign_timelines_after, foreign_after) != foreign_after {
             self.operate(OperatorCommand::ForeignTimelinesAfter(foreign_after));
+        }
+        if replace(&mut self.sent.sync_flag, sync_flag) != sync_flag
+            && let Some(is_on) = sync_flag
+        {
+            self.operate(OperatorCommand::SetSyncFlag(is_on));
+        }
+        if !replace(&mut self.sent.needs_checkpoint, needs_checkpoint) && needs_checkpoint {
+            self.operate(OperatorCommand::CheckpointForRewind);
         }
         if let Some(rows) = standby_feedback {
             let before = self.sent.standby_feedback;

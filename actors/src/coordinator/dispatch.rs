@@ -279,7 +279,7 @@ impl Coordinator {
             let report = match response.unwrap_or_else(|cause| Err(err!("{cause}"))) {
                 Ok(()) => CheckpointReport::Completed,
                 Err(cause) => {
-                    log::warn!("skipping the checkpoint before the shutdown: {cause}");
+                    log::warn!("ending the preparation for the shutdown: {cause}");
                     CheckpointReport::Abandoned
                 }
             };

@@ -406,6 +406,7 @@ async fn slots_are_created_advanced_and_dropped_independently() {
         .parse()
         .unwrap();
     let target = SlotTarget {
+        spared: Default::default(),
         claim: [name("b1")].into(),
         forget: [name("b1")].into(),
         release: [].into(),

@@ -28,7 +28,7 @@ pgherd_conditions::conditions! {
     CERTIFICATE_EXPIRING {
         id: "certificate_expiring",
         severity: Warning,
-        remedy: "renew the file, and run pgherd reload, without which the agent may keep using the old one",
+        remedy: "renew the file; if the condition remains, run pgherd reload, which reports why the file cannot be loaded",
     }
     /// A rotation has not been completed or confirmed, so some of the old secrets are still valid.
     ROTATION_UNFINISHED {

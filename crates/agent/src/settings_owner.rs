@@ -335,6 +335,17 @@ impl SettingsOwner {
         }
     }
 
+    /// Loads a renewed certificate. Any other change of the files may be a step of a rotation, and
+    /// waits for a reload.
+    fn check_expiries(&mut self, ctx: &mut Context<Self>) {
+        let current = self.current.clone();
+        if let Some(renewed) = self.certificates.renewed(&current) {
+            log::info!("loading the renewed certificates of the REST API");
+            self.apply_certificates(renewed, &current, ctx);
+        }
+        self.expiries.report();
+    }
+
     /// One check at a time, so that a hanging disk does not accumulate threads.
     fn renew_postgres_certificate(&mut self, _: &mut Context<Self>) {
         let is_idle = self.postgres_renewal.iter().all(JoinHandle::is_finished);
@@ -417,7 +428,7 @@ impl Actor for SettingsOwner {
         self.expiries.set(REST_API, server);
         self.expiries.set(REST_CLIENT, client);
         self.note_dcs_expiries(self.current.dcs.clone(), ctx);
-        ctx.run_interval(expiries::CHECK_INTERVAL, |owner, _| owner.expiries.report());
+        ctx.run_interval(expiries::CHECK_INTERVAL, Self::check_expiries);
         ctx.run_interval(REFRESH_INTERVAL, |owner, _| owner.stand_in.refresh());
         ctx.run_interval(Issuer::RENEWAL_INTERVAL, Self::renew_certificates);
         ctx.run_interval(POSTGRES_RENEWAL_INTERVAL, Self::renew_postgres_certificate);

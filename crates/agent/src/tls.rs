@@ -103,6 +103,17 @@ impl Certificates {
         (server.unwrap_or_default(), self.client.0.expiries())
     }
 
+    /// The certificates on disk, if they replace one that is about to expire.
+    pub fn renewed(&self, settings: &NodeSettings) -> Option<Self> {
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let all = |it: &Self| <[Pair; 2]>::from(it.expiries()).concat();
+        let loaded = all(self);
+        (loaded.iter().flatten()).find_map(|it| it.warning(now))?;
+        let on_disk = Self::read(settings).ok()?;
+        let mut pairs = loaded.into_iter().zip(all(&on_disk));
+        (pairs.any(|(old, new)| pgherd_tls::Expiry::is_renewed(old, new, now))).then_some(on_disk)
+    }
+
     pub fn listener(&self) -> Option<ListenerTls> {
         self.server.as_ref().map(|(_, tls)| tls.clone())
     }

@@ -24,9 +24,9 @@ pub(crate) enum Unusable {
     /// The leader has found that the source does not pass on its WAL
     /// ([`crate::state::bypassed_sources`]).
     Bypassed,
-    /// It lacks WAL that the standby needs, which only that standby knows
+    /// It lacks WAL that the standby needs, or is unreachable, which only that standby knows
     /// ([`crate::state::upstream::Detour`]).
-    LacksWal,
+    Avoided,
     /// It may not be following the latest timeline.
     OldTimeline,
 }
@@ -50,7 +50,7 @@ pub(crate) fn source<'c>(
         () if doc.tags.is_drained() => Err(Unusable::Drained),
         () if doc.has_foreign_data => Err(Unusable::ForeignData),
         () if is_bypassed(view, cluster, &name) => Err(Unusable::Bypassed),
-        () if is_local && view.upstream.avoids(&name) => Err(Unusable::LacksWal),
+        () if is_local && view.upstream.avoids(&name) => Err(Unusable::Avoided),
         () if is_local && may_be_deposed_primary(view, cluster, source) => {
             Err(Unusable::OldTimeline)
         }
@@ -205,9 +205,15 @@ mod tests {
     fn a_detour_concerns_only_the_standby_that_lacks_wal() {
         let detour = || {
             let (around, until) = ("c".into(), Lsn(5000));
-            cluster().with_view(|view| view.upstream.begin_detour(Detour { around, until }))
+            cluster().with_view(|view| {
+                view.upstream.begin_detour(Detour {
+                    around,
+                    until,
+                    retry_at: view.began,
+                })
+            })
         };
-        assert_eq!(cause(detour(), "a", "c"), Some(Unusable::LacksWal));
+        assert_eq!(cause(detour(), "a", "c"), Some(Unusable::Avoided));
         assert_eq!(cause(detour(), "d", "c"), None);
     }
 }

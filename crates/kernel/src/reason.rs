@@ -113,6 +113,9 @@ pub enum Reason {
     LookingForSuccessor,
     /// A switchover is waiting for the candidate to replay the WAL from before the request.
     AwaitingReplay,
+    /// A switchover is waiting for the candidate's restartpoint, during which its PostgreSQL cannot
+    /// enable synchronous replication.
+    AwaitingRestartpoint,
     /// Before a switchover, the leader waits for the members to check their hosts.
     AwaitingHostCheck,
     /// The leader is demoting itself for a switchover, a manual failover, or a failover from a
@@ -380,6 +383,15 @@ pub enum Reason {
         upstream: MemberName,
         leader: MemberName,
     },
+    /// This standby cannot stream from the member named by `replicatefrom`, so it temporarily
+    /// replicates from the leader.
+    UpstreamUnreachable {
+        upstream: MemberName,
+        leader: MemberName,
+    },
+    /// This standby cannot stream until it is restarted, because a package upgrade has replaced
+    /// PostgreSQL's binaries.
+    RestartingReplaced,
     /// The leader has removed WAL that this standby needs, and the standby will be reinitialized
     /// unless the archive supplies it.
     WalRemoved { leader: MemberName },

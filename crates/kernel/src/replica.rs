@@ -12,5 +12,6 @@ pub mod reinitialize;
 pub mod replaced_source;
 pub mod replay_priority;
 mod source;
+mod stream_failure;
 pub mod suspend_replication;
 pub mod upstream;

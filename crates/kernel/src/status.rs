@@ -110,6 +110,7 @@ pub(crate) fn of_release(view: &View, published: &StatusKey, control: &ControlDa
     let is_final = control.state == ControlState::ShutDown;
     StatusKey {
         ended_on: is_final.then(|| control.wal_timeline()),
+        blocked_ms: pgherd_types::millis(view.checkpoints.blocked),
         is_unfenced: false,
         ..status
     }

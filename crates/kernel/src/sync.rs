@@ -25,8 +25,8 @@
 //! change of the parameter takes effect.
 //!
 //! **The checkpointer's flag.** Commits wait only once the checkpointer has read a non-empty value
-//! ([`pgherd_types::SyncFlag`]). No standby is proven, and no promotion begins, before that is known.
-//! A key that lists standbys of this primary carries the proof across a restart of the agent.
+//! ([`pgherd_types::SyncFlag`]). No standby is proven before that is known, and `flag` prepares it for
+//! a promotion. A key that lists standbys of this primary carries the proof across a restart of the agent.
 //!
 //! **Driver contract.** While this node holds the leader lock and PostgreSQL is out of recovery,
 //! the driver repeats these steps:
@@ -58,12 +58,13 @@
 //! - Its driver in the kernel: `duty`, `observed`, `memory`, `admission`, `timeline_proof`.
 //! - Unresponsive and slow standbys: `progress`, `silence`, `grace`, `waiver`.
 //! - The identity of a connection: `identity`, `verification`.
-//! - Leader changes: `race`, `fencing_vote`.
+//! - Leader changes: `race`, `fencing_vote`, `flag`.
 
 pub(crate) mod admission;
 pub mod duty;
 mod eligible;
 mod fencing_vote;
+pub(crate) mod flag;
 mod grace;
 pub mod identity;
 mod memory;
@@ -92,6 +93,7 @@ pub use grace::{DeadlineCause, StandbyDeadline};
 pub use memory::{SyncMemory, Waiver};
 pub use plan::{KeyWrite, SyncStep, Waiting, next_step};
 pub use promotion::before_promotion;
+use promotion::before_promotion_without_flag;
 pub use race::{Ballot, Bar, Count, Peer, RaceRule, have_all_commits, may_race, remember, votes};
 pub use ready::{ReadyMemory, StandbyRow, SyncState};
 pub use view::{Presence, SyncMember, SyncView};

@@ -7,7 +7,7 @@ use crate::lineage::{flushed, lost_wal, timelines};
 use crate::operator::validation;
 use crate::replica::replay_priority;
 use crate::report::history;
-use crate::report::member::{checkpoint_pending, member_doc};
+use crate::report::member::{checkpoint_is_needed, member_doc};
 use crate::site_role::record;
 use crate::state::requests::TrackedRequest;
 use crate::state::update::ViewUpdate;
@@ -317,11 +317,13 @@ impl<'v> UpkeepPlanner<'v> {
             }
             return;
         }
-        // Other members are waiting for the checkpoint after this node's promotion.
-        let checkpoint_pending =
-            checkpoint_pending(self.view, self.now) && self.view.operation.is_none();
-        // A synchronous standby may be waiting for this one to stream before its own restart.
-        if checkpoint_pending || begins_to_stream(self.view, self.now) {
+        // Another member may be waiting: for its rewind, for a switchover, or for its own restart.
+        // A long checkpoint before a shutdown is observed because it may block commits.
+        if checkpoint_is_needed(self.view, self.now)
+            || crate::checkpoint::progress(self.view, self.now).is_some_and(|it| !it.is_shutdown)
+            || crate::sync::flag::awaits_proof(self.view)
+            || begins_to_stream(self.view, self.now)
+        {
             self.upkeep.observe = !requested_recently;
             self.wake(self.now + Duration::from_secs(1));
         }

@@ -44,6 +44,12 @@ pub enum OperatorCommand {
     /// Whether the first election after a recovery of the store is pending.
     InStoreRecovery(bool),
 
+    /// Whether commits would wait if this standby were promoted.
+    SetSyncFlag(bool),
+
+    /// A member waits for the first checkpoint after the promotion.
+    CheckpointForRewind,
+
     /// The timelines in the archive after this one are not the cluster's.
     ForeignTimelinesAfter(Option<Timeline>),
 

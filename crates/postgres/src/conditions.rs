@@ -27,12 +27,19 @@ conditions! {
         severity: Warning,
         remedy: "correct the error in PostgreSQL's log, or check the storage; then run CHECKPOINT",
     }
+    /// The primary continues without a synchronous standby, but commits still wait. Only the
+    /// checkpointer can release them, and it is in a fast checkpoint or behind its schedule.
+    COMMITS_AWAIT_CHECKPOINT {
+        id: "commits_await_checkpoint",
+        severity: Critical,
+        remedy: "start a standby, or wait for the checkpoint to end",
+    }
     /// A certificate, CA or revocation list that PostgreSQL has loaded, or that
     /// `postgresql.authentication` names, has expired or expires within 30 days.
     CERTIFICATE_EXPIRING {
         id: "postgres_certificate_expiring",
         severity: Warning,
-        remedy: "renew the file, and run pgherd reload, without which PostgreSQL keeps using the old one",
+        remedy: "renew the file; if the condition remains, see PostgreSQL's log for why it could not load the file",
     }
     /// The password of a role in `postgresql.authentication` expires within 30 days.
     PASSWORD_EXPIRING {

@@ -227,9 +227,11 @@ pub(crate) fn parameters(
         }
     }
     // Read under the file lock, so that an older value never overwrites a newer one.
-    if let Some(names) = server.standby_names.set_by_agent() {
+    let is_replica = server.role_class(dir, recovery) == RoleClass::Replica;
+    let has_flag = config.is_synchronous && server.standby_names.standby_flag() == Some(true);
+    if let Some(names) = server.own_standby_names(is_replica) {
         all.insert(STANDBY_NAMES.to_owned(), names);
-    } else if config.requires_standby && server.role_class(dir, recovery) == RoleClass::Replica {
+    } else if is_replica && (config.requires_standby || has_flag) {
         // The checkpointer sets its flag now, so that a promotion need not wait for it.
         let names = all.entry(STANDBY_NAMES.to_owned()).or_default();
         if names.is_empty() {

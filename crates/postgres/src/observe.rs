@@ -3,8 +3,9 @@
 //! - The monitoring query: `monitoring_row`, `connections`, `replies`, `lost_standbys`,
 //!   `wal_padding`.
 //! - A server that cannot be queried: `without_login`, `catalog_lock`, `warm_standby`.
-//! - A server that hangs or crashes: `activity`, `stuck_writes`, `crashes`.
-//! - A standby's replication: `receiver`, `stream_failure`, `replay_stall`, `recovery_parameters`.
+//! - A server that hangs or crashes: `activity`, `stuck_writes`, `busy_checkpointer`, `crashes`.
+//! - A standby's replication: `receiver`, `stream_failure`, `replay_stall`, `recovery_parameters`,
+//!   `hung_restore`.
 //! - A standby's position: `standby_wal_end`, `wal_timeline`, `replayed_timeline`,
 //!   `replay_past_fork`.
 //! - Other servers: `rewind_source`, `source_watch`, `source_hosts`, `standby_clusters`,
@@ -13,10 +14,12 @@
 //!   `start_limits`.
 
 pub(crate) mod activity;
+pub(crate) mod busy_checkpointer;
 pub(crate) mod catalog_lock;
 pub(crate) mod connections;
 pub(crate) mod crashes;
 pub(crate) mod host_check;
+pub(crate) mod hung_restore;
 pub(crate) mod inspection;
 pub(crate) mod leader_wal;
 pub(crate) mod local_commits;
@@ -54,6 +57,7 @@ use crate::data_dir::contents::observe_data_directory_with;
 use crate::data_dir::outside::PathSaver;
 use crate::data_dir::wal::{timeline_files, wal_end};
 use crate::observe::activity::Activity;
+use crate::observe::busy_checkpointer::BusyCheckpointer;
 use crate::observe::connections::Exhaustion;
 use crate::observe::crashes::Crashes;
 use crate::observe::monitoring_row::{objects, pid, running, writes};
@@ -119,6 +123,7 @@ pub struct Observer {
     server: Arc<Postgres>,
     replies: Mutex<Replies>,
     stuck_writes: StuckWrites,
+    checkpointer: BusyCheckpointer,
     activity: Activity,
     crashes: Crashes,
     exhaustion: Exhaustion,
@@ -147,6 +152,7 @@ impl Observer {
             server,
             replies: Mutex::default(),
             stuck_writes: StuckWrites::default(),
+            checkpointer: BusyCheckpointer::default(),
             activity: Activity::default(),
             crashes: Crashes::default(),
             exhaustion: Exhaustion::default(),
@@ -390,6 +396,7 @@ impl Observer {
         running.sync.flag =
             sync_flag::observe(server, &session, at_start, &running.sync.names).await;
         self.complete_sync(&mut running, &row, at_start);
+        running.sync.checkpointer_is_busy = self.checkpointer.observe(server, &row);
         lost_standbys::disconnect(server, &running.walsenders).await;
         running.sync.local_commits = local_commits::of_running(&session).await?;
         let settings = objects(row.get("settings"));
@@ -469,7 +476,7 @@ impl Observer {
         let server = &self.server;
         let sync = &mut running.sync;
         sync.names = server.standby_names.in_force(at_start, &sync.names);
-        sync.managed = server.standby_names.set_by_agent().is_some();
+        sync.managed = server.own_standby_names(running.in_recovery).is_some();
         sync.user_names = server.users_standby_names(running.in_recovery);
         let senders = objects(row.get("walsenders"));
         let reply = |sender: &Value| {

@@ -8,7 +8,7 @@
 //! - Standby: `follow`, `stop_receiving`, `unblock_replay`.
 //! - Promotion: `promote`, `first_checkpoint`, `analyze`.
 //! - Stop: `shutdown_preparation`, `checkpoint`, `stop`, `shutdown_timer`, `crash_restart`, and
-//!   what delays it: `wal_receivers`, `waiting_workers`.
+//!   what delays it: `wal_receivers`, `waiting_workers`, `pending_clients`.
 //! - Rewind: `rewind`, `pg_rewind`, `single_user`, `source_files`, `rewind_check`, `compare_wal`.
 //! - WAL archive: `unarchived_wal`, `ready_wal`, `timeline_gaps`, `upgrade_marker`, `shell`.
 //! - Replication slots and logical replication: `copy_slots`, `invalidate_slots`, `subscriptions`.
@@ -24,13 +24,14 @@ pub(crate) mod compare_wal;
 pub(crate) mod copy_slots;
 mod crash_restart;
 pub(crate) mod custom_bootstrap;
-mod first_checkpoint;
+pub(crate) mod first_checkpoint;
 pub(crate) mod follow;
 pub mod from_repository;
 pub(crate) mod full_volume;
 pub(crate) mod initdb;
 pub(crate) mod invalidate_slots;
 pub(crate) mod origins;
+mod pending_clients;
 pub(crate) mod pg_rewind;
 pub(crate) mod private_server;
 pub(crate) mod promote;

@@ -191,6 +191,7 @@ impl World {
             ));
         }
         self.note_reason(n, status.reason);
+        self.set_standby_flag(n, desired.sync_flag);
         self.publish_awaited_slots(n, desired.synchronized_standby_slots);
         self.update_pooler(n, desired.poolers);
         self.fence_alarm(n);

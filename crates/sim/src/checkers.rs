@@ -105,6 +105,8 @@ pub struct Checks {
     pub serving_since: Option<u64>,
     /// No primary has passed its health check since this time (L14).
     pub unavailable_since: Option<u64>,
+    /// When the last commit was acknowledged (L16).
+    pub acknowledged_at: u64,
     /// State for L10 to L12.
     pub deadlines: Vec<deadlines::Deadline>,
     /// All nodes have been healthy since this time.
@@ -164,6 +166,7 @@ impl Checks {
             timelines: vec![None; nodes],
             serving_since: None,
             unavailable_since: None,
+            acknowledged_at: 0,
             deadlines: Vec::new(),
             settled_since: None,
             consumer: slots::Consumer::default(),

@@ -119,6 +119,8 @@ pub struct Agent {
     pub early: Vec<crate::early::EarlyRound>,
     /// PostgreSQL may synchronize logical slots itself.
     pub native_slot_sync: bool,
+    /// The standby's flag that was passed on last.
+    pub sync_flag: Option<bool>,
     /// Sessions that block replay are terminated.
     pub replay_has_priority: bool,
     /// When the agent next searches for such sessions.
@@ -160,6 +162,7 @@ impl Agent {
             failsafe_round: None,
             early: Vec::new(),
             native_slot_sync: false,
+            sync_flag: None,
             replay_has_priority: false,
             termination_at: 0,
             server_active_at: None,

@@ -84,6 +84,8 @@ pub struct Setup {
     pub storage: Option<Storage>,
     /// Set in runs with limited bandwidth (L15).
     pub slow_links: Option<SlowLinks>,
+    /// Set in runs with busy checkpointers (L16).
+    pub write_pause_max_ms: Option<u64>,
 }
 
 /// `ttl`, `loop_wait`, `retry_timeout` and the length of the fault period, in seconds.
@@ -430,6 +432,7 @@ impl Setup {
             outage_at: None,
             storage: None,
             slow_links: None,
+            write_pause_max_ms: None,
         }
     }
 }

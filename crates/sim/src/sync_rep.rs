@@ -174,6 +174,8 @@ impl Postgres {
         let report = SyncReport {
             names: self.sync.shown.to_string(),
             flag: SyncFlag::Proven,
+            checkpointer_is_busy: self.sync.checkpoint_until > now,
+            awaits_disk: false,
             managed: self.data.as_ref().is_some_and(|data| data.names.is_some()),
             user_names: String::new(),
             commit: "on".to_owned(),

@@ -339,9 +339,9 @@ impl World {
             .as_ref()
             .and_then(|data| data.names.clone())
             .unwrap_or_default();
-        // A change waits for a checkpoint only if commits must begin to wait.
-        let may_lag =
-            pg.sync.checkpoint_until > self.now && (names.is_none() || !pg.sync.in_force.is_none());
+        // A change waits for a checkpoint only if a primary's commits must begin to wait.
+        let may_lag = pg.sync.checkpoint_until > self.now
+            && (pg.in_recovery || names.is_none() || !pg.sync.in_force.is_none());
         pg.sync.shown == names
             && (pg.sync.in_force == names || may_lag)
             && pg.sync.senders.iter().all(|it| it.names == names)

@@ -136,6 +136,14 @@ fn no_standby_is_listed_before_the_checkpointer_has_reloaded_and_a_waiver_covers
 }
 
 #[test]
+fn no_checkpoint_prolongs_a_switchover_a_failover_or_the_stop_of_a_standby() {
+    let summary = explore(1..101, 3, Setup::with_busy_checkpointers);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    let expected = ["reason:AwaitingRestartpoint".to_owned()];
+    assert_eq!(summary.missing(expected), [""; 0]);
+}
+
+#[test]
 fn commits_resume_within_ttl_if_the_primarys_link_delivers_no_wal() {
     let summary = explore(1..21, 3, Setup::with_black_hole);
     assert!(summary.failures.is_empty(), "{:#?}", summary.failures);

@@ -56,6 +56,12 @@ impl Expiry {
         }
     }
 
+    /// Whether `loaded` is reported, and the file now has a later expiry.
+    pub fn is_renewed(loaded: Option<Self>, on_disk: Option<Self>, now: Duration) -> bool {
+        let both = loaded.zip(on_disk);
+        both.is_some_and(|(old, new)| old.warning(now).is_some() && new.end() > old.end())
+    }
+
     fn of(certificate: &TbsCertificate) -> Self {
         Self {
             from: certificate.validity.not_before,

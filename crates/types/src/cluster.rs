@@ -60,6 +60,8 @@ pub struct StatusKey {
     /// The leader shut down on this timeline and released the lock in the transaction that wrote
     /// this key, so it has no WAL after `optime`. `None` if the leader may have written more.
     pub ended_on: Option<Timeline>,
+    /// How long the checkpoints before that shutdown had blocked commits, in milliseconds.
+    pub blocked_ms: u64,
     /// Replaces `ended_on` in a DCS without transactions, where the leader may have kept the lock and
     /// written more.
     pub shut_down_on: Option<Timeline>,
@@ -215,19 +217,31 @@ impl Cluster {
     }
 
     /// Changes while a leader change advances in a phase that grows with the database: the former
-    /// leader's checkpoint and shutdown, or the replay before its successor's promotion.
+    /// leader's checkpoint and shutdown, or its successor's restartpoint and replay.
     pub fn leader_change_progress(&self) -> impl PartialEq + use<> {
         let leader = self.leader_member().map(|member| &member.doc);
         let successor = leader.filter(|doc| doc.role == Some(crate::Role::Replica));
         let replayed = successor.and_then(|doc| doc.replay_lsn);
-        (self.leader_checkpoint(), replayed)
+        (
+            self.leader_checkpoint(),
+            self.awaited_checkpointer(),
+            replayed,
+        )
+    }
+
+    fn awaited_checkpointer(&self) -> Option<u64> {
+        let members = self.members.values();
+        members.filter_map(|it| it.doc.awaits_checkpointer).max()
     }
 
     /// The switchover or failover request, if it can still be canceled.
     pub fn cancelable_request(&self) -> Option<&FailoverKey> {
         let is_checkpointing = self.leader_checkpoint().is_some_and(|it| !it.is_shutdown);
+        let is_serving = |it: &Member| it.doc.role == Some(Role::Primary) && it.doc.is_running();
+        let awaits_successor =
+            self.awaited_checkpointer().is_some() && self.leader_member().is_some_and(is_serving);
         self.manual()
-            .filter(|key| key.schedule.is_some() || is_checkpointing)
+            .filter(|key| key.schedule.is_some() || is_checkpointing || awaits_successor)
     }
     /// Whether this member's key still shows a running primary although another member is the
     /// leader. After an early failover, the key of a failed node remains until its lease expires,

@@ -50,6 +50,11 @@ pub struct MemberDoc {
     /// A new primary whose control file still shows the old timeline (`checkpoint_after_promote` is
     /// false). It is not yet a valid source for pg_rewind.
     pub checkpoint_pending: bool,
+    /// pgherd extension: the member cannot be rewound before the leader has completed that checkpoint.
+    pub awaits_leader_checkpoint: bool,
+    /// pgherd extension: the member's checkpointer is too busy to change whether commits wait. The
+    /// value changes every few seconds while another member waits for that.
+    pub awaits_checkpointer: Option<u64>,
     /// pgherd extension (`pgherd_reason`): a description of the member's current problem.
     pub trouble: Option<Error>,
     /// pgherd extension: why the member cannot currently be promoted, apart from its tags and lag.

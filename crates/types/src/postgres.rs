@@ -161,6 +161,11 @@ pub struct SyncReport {
     /// is changing it, this is the previous value.
     pub names: String,
     pub flag: SyncFlag,
+    /// The checkpointer is working without pauses, so it would not change the flag now. False once
+    /// it has stopped making progress.
+    pub checkpointer_is_busy: bool,
+    /// A client waits until WAL has been written to the local disk.
+    pub awaits_disk: bool,
     /// The value was set by the agent ([`crate::SyncApply::Names`]) rather than by the user.
     pub managed: bool,
     /// The value in the user's configuration.

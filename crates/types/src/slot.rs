@@ -262,6 +262,8 @@ pub struct SlotTarget {
     pub compare: Option<SlotComparison>,
     /// Invalidate every slot that retains more than this many bytes of WAL.
     pub wal_limit: Option<u64>,
+    /// The slots that must survive that, each with the most WAL that it may retain beforehand.
+    pub spared: BTreeMap<String, u64>,
     /// Remove the WAL that nothing needs, without waiting for a restartpoint.
     pub frees_wal: bool,
     /// The changes release WAL, which only a checkpoint removes.

@@ -61,3 +61,43 @@ fn what_expires_is_reported_as_the_running_process_uses_it() {
         assert!(!log.contains(noise), "{log}");
     }
 }
+
+#[test]
+fn a_renewed_certificate_is_loaded_without_a_reload() {
+    let options = ClusterOptions {
+        https: true,
+        ..options()
+    };
+    let mut cluster = Cluster::prepare(1, options);
+    cluster.nodes[0].write_file("rest.pem", &cluster.authority.expiring());
+    cluster.nodes[0].start();
+    cluster.await_complete();
+    let (node, authority) = (&cluster.nodes[0], &cluster.authority);
+    let file = node.write_file("server.pem", &authority.expiring());
+    set_permissions(&file, Permissions::from_mode(0o600)).expect("restrict the key");
+    for name in ["ssl_cert_file", "ssl_key_file"] {
+        node.sql(&format!("ALTER SYSTEM SET {name} = '{}'", file.display()));
+    }
+    node.sql("ALTER SYSTEM SET ssl = on");
+    node.sql("SELECT pg_reload_conf()");
+    node.signal_agent(Signal::HUP);
+    let ids = ["certificate_expiring", "postgres_certificate_expiring"];
+    for id in ids {
+        await_condition(node, id);
+    }
+
+    for name in ["rest.pem", "server.pem"] {
+        node.write_file(name, &authority.signed());
+    }
+    // The files are checked once a minute.
+    eventually(
+        std::time::Duration::from_secs(150),
+        "both have been loaded",
+        || {
+            let log = node.log().join("\n");
+            (log.contains("has been renewed on disk") && log.contains("loading the renewed"))
+                .then_some(())
+        },
+    );
+    await_cleared(node, ids[0]);
+}

@@ -138,6 +138,8 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
         may_be_leader: is_true("pgherd_may_be_leader"),
         yields_sync: is_true("pgherd_yields_sync"),
         delays_replay: is_true("pgherd_delays_replay"),
+        awaits_leader_checkpoint: is_true("pgherd_awaits_leader_checkpoint"),
+        awaits_checkpointer: document.or_default("pgherd_awaits_checkpointer"),
         failsafe_ack: document.or_default("pgherd_failsafe_ack"),
         failsafe_releases: document.or_default("pgherd_failsafe_releases"),
         commits_wait: is_true("pgherd_commits_wait"),
@@ -322,6 +324,11 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
     put("pgherd_may_be_leader", flag(doc.may_be_leader));
     put("pgherd_yields_sync", flag(doc.yields_sync));
     put("pgherd_delays_replay", flag(doc.delays_replay));
+    put(
+        "pgherd_awaits_leader_checkpoint",
+        flag(doc.awaits_leader_checkpoint),
+    );
+    put("pgherd_awaits_checkpointer", json!(doc.awaits_checkpointer));
     put("pgherd_failsafe_ack", json!(doc.failsafe_ack));
     put(
         "pgherd_failsafe_releases",

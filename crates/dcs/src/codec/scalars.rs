@@ -25,6 +25,7 @@ const ORIGINS: &str = "pgherd_origins";
 const RECOVERY: &str = "pgherd_recovery";
 const CONSUMER_SLOTS: &str = "pgherd_consumer_slots";
 const STOPPED_SLOTS: &str = "pgherd_stopped_slots";
+const BLOCKED: &str = "pgherd_blocked_ms";
 const ABANDONED_TIMELINES: &str = "pgherd_abandoned_timelines";
 
 pub(super) fn initialize(value: &[u8], lease: Option<LeaseId>, faults: &mut Faults) -> Initialize {
@@ -91,6 +92,7 @@ pub(super) fn status(value: &[u8], faults: &mut Faults) -> StatusKey {
         early_failovers: timelines(&document, EARLY_FAILOVERS),
         consumer_slots: own_field(&document, CONSUMER_SLOTS).unwrap_or_default(),
         stopped_slots: own_field(&document, STOPPED_SLOTS).unwrap_or_default(),
+        blocked_ms: own_field(&document, BLOCKED).unwrap_or_default(),
         abandoned_timelines: timelines(&document, ABANDONED_TIMELINES),
         origins: own_field(&document, ORIGINS).unwrap_or_default(),
         recovery: own_field(&document, RECOVERY),
@@ -205,6 +207,9 @@ pub fn encode_status(status: &StatusKey) -> Vec<u8> {
     }
     if let Some(recovery) = &status.recovery {
         document.insert(RECOVERY.into(), serde_json::json!(recovery));
+    }
+    if status.blocked_ms > 0 {
+        document.insert(BLOCKED.into(), status.blocked_ms.into());
     }
     if !status.stopped_slots.is_empty() {
         document.insert(

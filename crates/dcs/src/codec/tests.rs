@@ -134,6 +134,8 @@ fn full_member() -> MemberDoc {
         site: None,
         host: None,
         delays_replay: false,
+        awaits_leader_checkpoint: false,
+        awaits_checkpointer: None,
     }
 }
 

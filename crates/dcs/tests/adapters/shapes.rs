@@ -42,6 +42,7 @@ const STATUS: DcsWrite = DcsWrite::Status(StatusKey {
     slots: std::collections::BTreeMap::new(),
     retain_slots: Vec::new(),
     consumer_slots: std::collections::BTreeMap::new(),
+    blocked_ms: 0,
     stopped_slots: std::collections::BTreeMap::new(),
     system: None,
     ended_on: None,

@@ -32,7 +32,7 @@ use crate::state::peers::{PROBE_INTERVAL, ROUND_MAX_AGE};
 use crate::state::requests::RELEASE;
 use crate::state::update::ViewUpdate;
 use crate::steps::{release_once, write_once};
-use crate::sync::voters;
+use crate::sync::{flag, voters};
 use crate::verdict::Verdict;
 use crate::{Reason, View, checkpoint};
 use core::time::Duration;
@@ -189,6 +189,16 @@ pub fn requested(
         )),
         CandidateSearch::Able(_) if running.in_recovery => {
             Some(hand_standby_over(view, cluster, running, key.kind(), at))
+        }
+        CandidateSearch::Able(able)
+            if key.kind() == HandoverKind::Switchover
+                && !accepts_lag
+                && flag::postpones_switchover(view, cluster, &able) =>
+        {
+            Some(Verdict::hold_until(
+                Reason::AwaitingRestartpoint,
+                at + PROBE_INTERVAL,
+            ))
         }
         CandidateSearch::Able(_) => {
             checkpoint::first(view, requested_at, at).or_else(|| match pause_first(view, at) {

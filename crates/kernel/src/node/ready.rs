@@ -46,6 +46,10 @@ pub struct Desired {
     /// Later timelines in the archive are not the cluster's, and must not keep a standby from
     /// starting. `None` if that is unknown.
     pub foreign_timelines_after: Option<Timeline>,
+    /// Whether commits would wait if this standby were promoted; `None` leaves that unchanged.
+    pub sync_flag: Option<bool>,
+    /// A member waits for the first checkpoint after this node's promotion.
+    pub needs_checkpoint: bool,
     /// Whether logical slots need `hot_standby_feedback`; `None` if that is unknown.
     pub standby_feedback: Option<bool>,
     /// Whether PostgreSQL may synchronize logical slots itself; `None` if that is unknown.
@@ -87,6 +91,8 @@ impl Ready {
                 in_store_recovery: (view.cluster.get())
                     .is_some_and(|it| it.status.recovery.is_some()),
                 foreign_timelines_after: timelines::last_of_cluster(view),
+                sync_flag: crate::sync::flag::wanted(view),
+                needs_checkpoint: member::checkpoint_is_needed(view, now),
                 standby_feedback: slots::feedback(view),
                 native_slot_sync: slots::can_sync_natively(view),
                 synchronized_standby_slots: slots::waited_for(view, now),

@@ -661,6 +661,9 @@ impl Reason {
             Self::AwaitingCandidate { candidate: None } => {
                 err!("waiting for a candidate to start streaming before transferring leadership",)
             }
+            Self::AwaitingRestartpoint => {
+                err!("waiting for the candidate's restartpoint before transferring leadership")
+            }
             Self::AwaitingVoter => {
                 err!("adding the candidate to the quorum before transferring leadership")
             }
@@ -702,6 +705,12 @@ impl Reason {
                 "{upstream} does not have the WAL that this standby needs; replicating from \
                  {leader} until this standby has caught up"
             ),
+            Self::UpstreamUnreachable { upstream, leader } => {
+                err!("could not stream from {upstream}; replicating from {leader} for some minutes")
+            }
+            Self::RestartingReplaced => {
+                err!("restarting PostgreSQL, which cannot stream since its binaries were replaced")
+            }
             Self::WalRemoved { leader } => err!(
                 "the leader {leader} has removed WAL that this standby needs; the standby will be \
                  reinitialized unless restore_command supplies the WAL"

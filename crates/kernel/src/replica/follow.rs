@@ -5,7 +5,7 @@ use crate::lineage::{Evidence, Lineage, classify};
 use crate::operator::restart;
 use crate::replica::diverged::{stop_once_confirmed, suspected};
 use crate::replica::upstream::{differs, wanted_upstream};
-use crate::replica::{blocked_replay, compare_wal, lacks_wal};
+use crate::replica::{blocked_replay, compare_wal, lacks_wal, stream_failure};
 use crate::slots::copy::CopyStep;
 use crate::state::update::ViewUpdate;
 use crate::steps::follow_leader;
@@ -69,6 +69,9 @@ pub fn follow(view: &View, cluster: &Cluster, running: &RunningServer, now: Inst
     }
     match wanted_upstream(view, cluster, member) {
         Some(wanted) if differs(running, &wanted) => follow_leader(view, now, wanted),
+        _ if let Some(remedy) = stream_failure::remedy(view, cluster, member, running, now) => {
+            remedy
+        }
         _ => {
             let standby = view.settings.standby_cluster.is_some();
             let me = view.me.name.clone();

@@ -87,6 +87,7 @@ fn handle_removed_wal(
     let detour = ViewUpdate::Detours(Detour {
         around: around.name.clone(),
         until,
+        retry_at: now,
     });
     is_current_upstream.then_some(follow.with_update(detour))
 }

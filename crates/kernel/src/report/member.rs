@@ -74,6 +74,11 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         scheduled_restart: view.operator.scheduled_restart().cloned(),
         pause: view.settings.pause,
         checkpoint_pending: checkpoint_pending(view, now),
+        awaits_leader_checkpoint: matches!(
+            verdict.reason,
+            crate::Reason::AwaitingCheckpoint { .. }
+        ),
+        awaits_checkpointer: crate::sync::flag::awaits_checkpointer(view, now),
         trouble: troubles::first(view, &verdict.reason, now),
         ineligible: table::published(view, now).map(|reason| reason.message(&view.me.store)),
         dcs_rollback: view
@@ -239,6 +244,17 @@ pub(crate) fn checkpoint_pending(view: &View, now: Instant) -> bool {
             .is_some_and(|ours| control.checkpoint_timeline < ours),
         _ => false,
     }
+}
+
+/// Whether a member needs that checkpoint for its rewind. Otherwise PostgreSQL's own spread checkpoint
+/// suffices, which does not slow down the application. Patroni does not publish that need.
+pub(crate) fn checkpoint_is_needed(view: &View, now: Instant) -> bool {
+    let may_wait = |it: &pgherd_types::Member| {
+        it.doc.awaits_leader_checkpoint || (it.doc.pgherd.is_none() && !it.doc.is_streaming())
+    };
+    let cluster = view.cluster.get().filter(|_| view.operation.is_none());
+    checkpoint_pending(view, now)
+        && cluster.is_some_and(|it| it.other_members(&view.me.name).any(may_wait))
 }
 
 /// Until when this node may report itself as the leader. A leader stops doing so as soon as it

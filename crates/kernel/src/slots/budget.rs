@@ -102,18 +102,20 @@ pub(super) fn enforce(
         .map(|(slot, held)| (slot, held, limit(view, cluster, running, slot)))
         .collect();
     let exceeded = |held: u64, limit: Option<u64>| limit.filter(|limit| held > *limit);
-    let spares_others = |lowest: &u64| {
-        slots.iter().all(|(_, held, limit)| {
-            limit.is_some_and(|limit| limit <= *lowest || *held <= cutoff(*lowest))
-        })
+    // The slots with a higher budget keep growing until the limit takes effect, so they need a margin.
+    let spared = |lowest: u64| {
+        let others = (slots.iter()).filter(move |(.., limit)| *limit > Some(lowest));
+        others.map(move |(slot, held, _)| (&slot.name, *held, cutoff(cutoff(lowest))))
     };
-    target.wal_limit = slots
+    let all_may_yield = can_invalidate(running) && slots.iter().all(|(.., limit)| limit.is_some());
+    let lowest = slots
         .iter()
         .filter_map(|(_, held, limit)| exceeded(*held, *limit))
-        .filter(|limit| can_invalidate(running) && spares_others(limit))
-        .min()
-        .map(cutoff);
-    if target.wal_limit.is_some() {
+        .filter(|it| all_may_yield && spared(*it).all(|(_, held, max)| held <= max))
+        .min();
+    if let Some(lowest) = lowest {
+        target.wal_limit = Some(cutoff(lowest));
+        target.spared = (spared(lowest).map(|(name, _, max)| (name.clone(), max))).collect();
         return;
     }
     // WAL that another slot retains anyway may as well serve this one.

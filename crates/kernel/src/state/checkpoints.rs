@@ -8,7 +8,7 @@
 //! shutdown must send that too.
 
 use core::time::Duration;
-use pgherd_types::{CheckpointProgress, Instant};
+use pgherd_types::{CheckpointProgress, Instant, Lsn, RunningServer};
 
 /// Clients dirty few buffers during a checkpoint that is no longer than this.
 const SHORT_CHECKPOINT: Duration = Duration::from_millis(500);
@@ -55,6 +55,10 @@ pub struct Checkpoints {
     written_bytes: u64,
     /// The last decision has waited for the series. A checkpoint outlasts a canceled request.
     pub is_awaited: bool,
+    /// The WAL position at which commits waited for the disk in the last observation, and its time.
+    blocked_at: Option<(Lsn, Instant)>,
+    /// How long the series has blocked all commits. That is part of the write pause.
+    pub blocked: Duration,
 }
 
 impl Checkpoints {
@@ -129,6 +133,7 @@ impl Checkpoints {
             matches!(self.stage, Stage::Repeatable { ended_at } if now <= ended_at + GAP_MAX);
         if !continues {
             (self.began_at, self.previous, self.written_bytes) = (now, None, 0);
+            self.blocked = Duration::ZERO;
         }
         self.stage = Stage::Running {
             since: now,
@@ -163,10 +168,23 @@ impl Checkpoints {
         self.previous = Some(took);
     }
 
+    pub fn observed(&mut self, primary: Option<&RunningServer>, at: Instant) {
+        let blocked = primary.filter(|it| it.sync.awaits_disk && self.is_running());
+        let blocked_at = blocked.map(|it| (it.flushed, at));
+        if let Some((before, since)) = core::mem::replace(&mut self.blocked_at, blocked_at)
+            && blocked.is_some_and(|it| it.flushed == before)
+        {
+            self.blocked += at.since(since);
+        }
+    }
+
     /// The series belonged to a server that has stopped.
     pub fn server_stopped(&mut self) {
         if !self.is_running() {
-            *self = Self::default();
+            *self = Self {
+                blocked: self.blocked,
+                ..Self::default()
+            };
         }
     }
 

@@ -1,14 +1,16 @@
 //! A standby's state regarding its upstream server.
 
-use pgherd_types::{Lsn, MemberName};
+use pgherd_types::{Instant, Lsn, MemberName};
 
-/// The member named by `replicatefrom` lacks WAL that this standby needs, so the standby follows
-/// the leader instead.
+/// The member named by `replicatefrom` lacks WAL that this standby needs, or is unreachable from it.
+/// The standby follows the leader instead.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Detour {
     pub around: MemberName,
     /// The member has the WAL from this position on.
     pub until: Lsn,
+    /// The member is not tried again before this time.
+    pub retry_at: Instant,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -37,8 +39,9 @@ impl UpstreamMemory {
         self.detour = Some(detour);
     }
 
-    pub fn position_observed(&mut self, position: Option<Lsn>) {
-        self.detour.take_if(|detour| position >= Some(detour.until));
+    pub fn position_observed(&mut self, position: Option<Lsn>, at: Instant) {
+        self.detour
+            .take_if(|detour| position >= Some(detour.until) && at >= detour.retry_at);
     }
 
     pub fn came_back(&mut self) {

@@ -8,15 +8,18 @@
 //!
 //! Before a planned stop, a standby requests its removal, and the leader selects a replacement if
 //! there is one. The standby stops when it is in neither the key nor the parameter, or after twice
-//! `loop_wait` (at least 10 s). It also waits for the leader's checkpoint before a shutdown, during
-//! which the last standby cannot be released.
+//! `loop_wait` (at least 10 s). It also waits while the leader's checkpointer is busy, because the last
+//! standby cannot be released meanwhile.
 
-use super::{KeyWrite, SyncStep, Waiting, admission, before_promotion, next_step};
+use super::{
+    KeyWrite, SyncStep, Waiting, admission, before_promotion, before_promotion_without_flag,
+    next_step,
+};
 use crate::View;
 use crate::state::requests::REQUEST_RETRY_INTERVAL;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, DcsWrite, Instant, Revision, RunningServer, StandbyNames, SyncApply, SyncFlag,
+    Cluster, DcsWrite, Instant, Member, Revision, RunningServer, StandbyNames, SyncApply, SyncFlag,
     SyncKey, SyncMode, SyncName, SyncNames, SyncSeen, SyncWrite,
 };
 
@@ -57,10 +60,10 @@ pub fn due(view: &View, now: Instant) -> Option<SyncStep> {
         return Some(SyncStep::SetNames(names.clone()));
     }
     let planned = view.sync_view(now)?;
-    let step = if running.in_recovery {
-        before_promotion(&planned)
-    } else {
-        next_step(&planned)
+    let step = match running.in_recovery {
+        true if view.sync.is_flag_proven(running) => before_promotion(&planned),
+        true => before_promotion_without_flag(&planned),
+        false => next_step(&planned),
     };
     if step == SyncStep::Nothing
         && planned.settings.mode != SyncMode::Off
@@ -73,21 +76,23 @@ pub fn due(view: &View, now: Instant) -> Option<SyncStep> {
     Some(unless_idle(step, cluster, running))
 }
 
-/// Applies the current value again if a step relies on a flag that is not proven. That waits for the
-/// checkpointer before a promotion, and takes over a value that the agent's file does not set. In
-/// all other cases a later observation brings the proof. A standby's placeholder in strict mode is
-/// taken over as well, because it would end with the standby's role.
+/// Applies the current value again if a step relies on it, although the agent has not set it: a
+/// standby's value would end with its role, and a user's with a reload. In strict mode, this also waits
+/// for the checkpointer before a promotion. In all other cases a later observation brings the proof.
 fn with_flag_proven(view: &View, running: &RunningServer, step: SyncStep) -> SyncStep {
+    let is_unproven = !view.sync.is_flag_proven(running);
     let names = StandbyNames::read(&running.sync.names);
-    let relies_on_flag = match step {
-        SyncStep::Nothing | SyncStep::WriteKey(_) => running.in_recovery,
-        SyncStep::Wait(Waiting::Proof(_)) => running.sync.flag == SyncFlag::Unconfigured,
+    let is_missing = match step {
+        _ if view.settings.sync_mode() == SyncMode::Off || names.is_none() => false,
+        SyncStep::Nothing | SyncStep::WriteKey(_) if running.in_recovery => {
+            !running.sync.managed || (is_unproven && view.settings.is_strict())
+        }
+        SyncStep::Wait(Waiting::Proof(_)) => {
+            is_unproven && running.sync.flag == SyncFlag::Unconfigured
+        }
         _ => false,
     };
-    let is_missing = view.settings.sync_mode() != SyncMode::Off
-        && !names.is_none()
-        && (!view.sync.is_flag_proven(running) || (running.in_recovery && !running.sync.managed));
-    match relies_on_flag && is_missing {
+    match is_missing {
         true => SyncStep::SetNames(names),
         false => step,
     }
@@ -294,10 +299,15 @@ const SYNC_RELEASE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
 /// The deadline for the removal from the synchronous set; `None` if there is no need to wait.
 pub fn awaits_sync_release(view: &View, since: Instant, now: Instant) -> Option<Instant> {
-    let checkpoint = view.cluster.get().and_then(|it| it.leader_checkpoint());
-    let since = match checkpoint.is_some_and(|it| !it.is_shutdown) {
-        true => now,
-        false => since,
+    let is_postponed = |leader: &Member| {
+        leader.doc.awaits_checkpointer.is_some()
+            || leader.doc.checkpoint.is_some_and(|it| !it.is_shutdown)
+    };
+    let leader = view.cluster.get().and_then(|it| it.leader_member());
+    let since = if leader.is_some_and(is_postponed) {
+        now
+    } else {
+        since
     };
     let until = since + SYNC_RELEASE_TIMEOUT_MIN.max(2 * view.settings.loop_wait);
     (requests_sync_release(view) && is_waited_for(view) && now < until).then_some(until)
@@ -624,11 +634,11 @@ mod tests {
     }
 
     #[test]
-    fn a_promotion_needs_the_proof_of_the_flag_and_a_value_that_the_agent_has_recorded() {
+    fn a_strict_promotion_needs_the_proof_of_the_flag_and_a_value_that_the_agent_has_recorded() {
         let blocked = StandbyNames::blocked(pgherd_types::SyncKind::First);
         let step = |flag, managed| {
             let (mut view, _) = primary().build();
-            view.settings.sync.mode = SyncMode::On;
+            (view.settings.sync.mode, view.settings.sync.strict) = (SyncMode::On, true);
             let mut standby = crate::testing::server(true);
             let sync = &mut standby.sync;
             (sync.names, sync.flag, sync.managed) = (blocked.to_string(), flag, managed);

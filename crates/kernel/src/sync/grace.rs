@@ -5,7 +5,7 @@
 //!
 //! | The standby | Deadline | Cause |
 //! | --- | --- | --- |
-//! | has requested its removal, and keeps up during a [checkpoint](crate::checkpoint) | the end of the checkpoint | `Checkpoint` |
+//! | has requested its removal, and keeps up while the checkpointer is busy or [about to be](crate::checkpoint) | the end of the checkpoint | `Checkpoint` |
 //! | has requested its removal, and a replacement is expected | 6 s after the request | `Replacement` |
 //! | may not be synchronous, or keeps up | none | |
 //! | has never connected, and is not in the `sync` key | 3 s after the promotion | `NotConnected` |
@@ -84,8 +84,11 @@ fn deadline(
     let keeps_up = rows.any(|row| row.keeps_up(planned.position, &planned.settings));
     if let Some(requested_at) = memory.excluded_since.get(name) {
         // An empty list releases commits only once the checkpointer has reloaded it, which it does
-        // not do during a fast checkpoint.
-        if keeps_up && (view.checkpoints.is_running() || view.checkpoints.is_awaited) {
+        // not do while it is busy.
+        let is_busy = view
+            .running()
+            .is_some_and(|it| it.sync.checkpointer_is_busy);
+        if keeps_up && (is_busy || view.checkpoints.is_running() || view.checkpoints.is_awaited) {
             return Some((now + REPLACEMENT_TIMEOUT, DeadlineCause::Checkpoint));
         }
         let at = *requested_at + REPLACEMENT_TIMEOUT;

@@ -7,6 +7,7 @@ use super::voters;
 use crate::View;
 use crate::cascade::{self, Unusable};
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
     Cluster, Instant, Member, MemberName, RunningServer, StandbyNames, SyncKey, SyncMode, SyncName,
@@ -18,6 +19,10 @@ const REPLAY_BACKLOG_MAX_BYTES: u64 = 16 << 20;
 
 /// How long a promotion waits for a standby to publish its last position.
 const POSITION_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// A standby that takes longer to confirm WAL is replaced as a voter, if a spare does not. This is
+/// just below the interval between two observations.
+const SLOW_STANDBY_DELAY: Duration = Duration::from_millis(900);
 
 impl View {
     /// The planner's input; `None` until both the DCS and PostgreSQL have been observed.
@@ -145,8 +150,24 @@ impl View {
             .collect()
     }
 
+    fn slow_standbys(&self) -> Option<SyncNames> {
+        let (primary, at) = (
+            self.running().filter(|it| !it.in_recovery)?,
+            self.postgres.when()?,
+        );
+        let expected = self
+            .standby_lags
+            .position_at(at.minus(SLOW_STANDBY_DELAY))?;
+        let rows = self.sync.streaming_standbys(primary, at).into_iter();
+        let (current, slow): (Vec<_>, Vec<_>) = rows.partition(|it| it.lsn >= Some(expected));
+        // The walsender of a broken connection lingers beside the new one.
+        let mut slow = SyncNames::from_iter(slow.into_iter().map(|it| it.name));
+        slow.retain(|name| current.iter().all(|it| it.name != *name));
+        Some(slow)
+    }
+
     fn sync_members(&self, now: Instant) -> BTreeMap<SyncName, SyncMember> {
-        let cluster = self.cluster.get();
+        let (cluster, slow) = (self.cluster.get(), self.slow_standbys().unwrap_or_default());
         let member = |(name, seen_at): (&MemberName, Instant)| {
             let doc = cluster
                 .and_then(|cluster| cluster.members.get(name))
@@ -183,6 +204,7 @@ impl View {
                 site: self.peers.site(name).map(Into::into),
                 is_requested: cluster.is_some_and(|cluster| voters::is_requested(cluster, name)),
                 delays_replay: doc.is_some_and(|doc| doc.delays_replay),
+                is_slow: slow.contains(&sync_name),
             };
             (sync_name, it)
         };

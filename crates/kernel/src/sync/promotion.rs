@@ -31,6 +31,15 @@ use pgherd_types::{StandbyNames, SyncMode, SyncName, SyncNames};
 /// this standby's `synchronous_standby_names`, which applies after the promotion. A rejected write
 /// postpones the promotion until the election has been evaluated again.
 pub fn before_promotion(view: &SyncView) -> SyncStep {
+    prepare(view, true)
+}
+
+/// The same if the first commits may not wait for the listed standbys ([`super::flag`]).
+pub(super) fn before_promotion_without_flag(view: &SyncView) -> SyncStep {
+    prepare(view, false)
+}
+
+fn prepare(view: &SyncView, commits_wait: bool) -> SyncStep {
     if view.settings.mode == SyncMode::Off {
         return switched_off(view);
     }
@@ -43,11 +52,15 @@ pub fn before_promotion(view: &SyncView) -> SyncStep {
     }
     let key = QuorumGuarantee {
         leader: Some(view.me.clone()),
-        quorum,
-        voters,
+        quorum: if commits_wait { quorum } else { 0 },
+        voters: if commits_wait {
+            voters
+        } else {
+            SyncNames::new()
+        },
     };
     if guarantee(view) != key {
-        return SyncStep::WriteKey(key_write(view, quorum, key.voters));
+        return SyncStep::WriteKey(key_write(view, key.quorum, key.voters));
     }
     invalidate_in_doubt_write(view).unwrap_or(SyncStep::Nothing)
 }

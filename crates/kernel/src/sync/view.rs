@@ -45,6 +45,8 @@ pub struct SyncMember {
     pub is_requested: bool,
     /// Its replay is delayed or paused, so its promotion would take long.
     pub delays_replay: bool,
+    /// It advances, but has not confirmed the WAL that this primary had a second ago.
+    pub is_slow: bool,
 }
 
 impl Default for SyncMember {
@@ -58,6 +60,7 @@ impl Default for SyncMember {
             site: None,
             is_requested: false,
             delays_replay: false,
+            is_slow: false,
         }
     }
 }

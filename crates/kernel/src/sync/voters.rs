@@ -14,7 +14,8 @@ use pgherd_types::{Cluster, CrossSite, MemberName, Settings, SyncName};
 /// The standbys that become voters. `standbys` is ordered best first.
 ///
 /// Remote sites take turns, and the primary's site comes last, because a voter there fails together
-/// with the primary. Among equals the current voters stay, whatever their positions.
+/// with the primary. A voter that delays commits yields to a spare that would not. Among equals the
+/// current voters stay.
 pub(super) fn limited<T>(
     view: &SyncView,
     mut standbys: Vec<T>,
@@ -24,7 +25,8 @@ pub(super) fn limited<T>(
         return standbys;
     };
     let member = |standby: &T| view.members.get(name(standby));
-    let class = |standby: &T| member(standby).map(|it| (!it.is_requested, it.delays_replay));
+    let class =
+        |standby: &T| member(standby).map(|it| (!it.is_requested, it.is_slow, it.delays_replay));
     standbys.sort_by_key(|standby| {
         let priority = member(standby).map(|member| member.sync_priority);
         let (name, key) = (name(standby), view.key.active());

@@ -125,9 +125,12 @@ impl View {
         };
         let sync = before.sync.active();
         let former = before.doc_of(&key.name);
+        let is_prepared = cause.is_planned() && ended_on.is_some();
+        let blocked_ms = if is_prepared { status.blocked_ms } else { 0 };
         let outage = Outage {
             loss: loss.clone(),
-            healthy_at,
+            healthy_at: healthy_at
+                .map(|at| at.minus(core::time::Duration::from_millis(blocked_ms))),
             wal_end: ended_on.map(|timeline| (timeline, status.optime)),
             had_sync_standbys: sync.is_some_and(|sync| sync.has_standbys_of(&key.name)),
             had_local_commits: former.is_some_and(|it| it.pgherd.is_some() && !it.commits_wait),

@@ -67,11 +67,12 @@ impl View {
         }
         self.disks
             .wal_observed(primary.map(|running| running.flushed), at);
+        self.checkpoints.observed(primary, at);
         self.record_standby_latency(&state);
         self.standby_lags
             .observed(&state, self.cluster.get().map(Arc::as_ref));
         let position = state.serving().and_then(|running| running.position());
-        self.upstream.position_observed(position);
+        self.upstream.position_observed(position, state.observed_at);
         let source = self.settings.standby_cluster.as_ref();
         self.remote_hosts
             .observed(source, &state, self.settings.pause);

@@ -4,8 +4,8 @@
 //! partial copy. So the script reports "no such file" if the local segment holds more WAL
 //! (`data_dir/wal/segment_check.rs`).
 //!
-//! While the command runs, PostgreSQL does not react to a promotion. A command that waits for a
-//! lost backup host would delay the promotion for minutes. pgherd cannot simply kill it, because
+//! While the command runs, PostgreSQL neither streams nor reacts to a promotion. A command that waits
+//! for a lost backup host would delay both for minutes. pgherd cannot simply kill it, because
 //! PostgreSQL would shut down. So the script also reports "no such file" as soon as this node has
 //! stopped using the archive.
 //!
@@ -24,8 +24,8 @@ use std::time::{Duration, Instant};
 
 /// Makes the pgherd binary run the segment check.
 pub(crate) const CHECK_ARGUMENT: &str = "--check-restored-segment";
-/// During a promotion, a command that has run this long is considered hung.
-const RESTORE_COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
+/// A command that has run this long must not keep the standby from a better source of WAL.
+pub(crate) const RESTORE_COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often pgherd checks for a hung command.
 const COMMAND_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Prefix of the script, by which pgherd identifies the shell process.
@@ -126,15 +126,9 @@ impl<'a> HangingCommand<'a> {
             return;
         }
         self.check_at = Instant::now() + COMMAND_CHECK_INTERVAL;
-        let runs_command = |pid: &i32| title(*pid).is_some_and(|title| title.contains(SHELL));
-        let descendants_now = descendants(self.startup_process);
-        let Some(shell) = descendants_now.into_iter().find(runs_command) else {
+        let Some(shell) = long_running(self.startup_process) else {
             return;
         };
-        let hangs = age(shell).is_some_and(|age| age >= RESTORE_COMMAND_TIMEOUT);
-        if !hangs {
-            return;
-        }
         if let Err(e) = ignore_archive(self.server) {
             log::error!(
                 "could not terminate a hung restore_command that blocks the promotion: {e}"
@@ -146,10 +140,24 @@ impl<'a> HangingCommand<'a> {
              exists only in the archive will not be replayed",
             RESTORE_COMMAND_TIMEOUT.as_secs()
         );
-        for pid in descendants(shell) {
-            if let Ok(process) = PidFd::open(pid) {
-                let _ = process.signal(Signal::KILL);
-            }
+        terminate(shell);
+    }
+}
+
+/// The script's process, if it has run for [`RESTORE_COMMAND_TIMEOUT`].
+pub(crate) fn long_running(startup_process: i32) -> Option<i32> {
+    let runs_command = |pid: &i32| title(*pid).is_some_and(|title| title.contains(SHELL));
+    let shell = descendants(startup_process)
+        .into_iter()
+        .find(runs_command)?;
+    (age(shell)? >= RESTORE_COMMAND_TIMEOUT).then_some(shell)
+}
+
+/// Call [`ignore_archive`] first, or PostgreSQL shuts down.
+pub(crate) fn terminate(shell: i32) {
+    for pid in descendants(shell) {
+        if let Ok(process) = PidFd::open(pid) {
+            let _ = process.signal(Signal::KILL);
         }
     }
 }

@@ -14,7 +14,7 @@
 //! none, because its checkpointer inherits the value.
 //!
 //! Two consecutive checkpoints would prove the same, but are expensive on a large server. A probe
-//! transaction is impossible on a standby, which needs the proof before its promotion.
+//! transaction is impossible on a standby, which needs the proof for its promotion.
 
 use crate::server::session::Session;
 use crate::server::standby_names::Moment;
@@ -26,10 +26,12 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 /// The wait events of the two sleeps that follow a reload.
-const SLEEPS_AFTER_RELOAD: [&str; 2] = ["CheckpointerMain", "CheckpointWriteDelay"];
+pub(crate) const SLEEPS_AFTER_RELOAD: [&str; 2] = ["CheckpointerMain", "CheckpointWriteDelay"];
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(16);
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a promotion waits for the proof. That suffices for a checkpointer that pauses at all.
+pub(crate) const PROMOTION_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long an observation may be delayed by a postmaster that does not respond.
 const POSTMASTER_TIMEOUT: Duration = Duration::from_millis(250);
 

@@ -25,7 +25,7 @@ use pgherd_types::{Error, Result, ResultExt, StandbyNames, SyncApply, bail, err}
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// A change that has not taken effect within this time fails and is retried later.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -114,10 +114,19 @@ async fn set(server: &Arc<Postgres>, session: &Session, wanted: &StandbyNames) -
     wait_until_shown(server, session, &names, started_at).await?;
     accept::await_postmaster(server).await?;
     let is_standby = queries::in_recovery(session).await == Ok(true);
-    // A primary's observations obtain a missing proof, so that no change waits for a checkpoint.
+    // Observations obtain a missing proof, so that neither a promotion nor an exchange of standbys
+    // waits for a checkpoint.
     let moment = server.standby_names.moment();
-    if !names.is_empty() && (former.is_empty() || (is_standby && !moment.is_flag_proven())) {
-        sync_flag::await_checkpointer(session).await?;
+    let reloaded = sync_flag::await_checkpointer(session);
+    let is_proven = match is_standby {
+        _ if names.is_empty() => false,
+        true if moment.is_flag_proven() => true,
+        true => timeout(sync_flag::PROMOTION_TIMEOUT, reloaded)
+            .await
+            .is_ok_and(|it| it.is_ok()),
+        false => former.is_empty() && reloaded.await.map(|()| true)?,
+    };
+    if is_proven {
         server.standby_names.flag_proven(moment);
     }
     if !is_standby {

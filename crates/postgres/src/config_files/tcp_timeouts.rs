@@ -1,4 +1,6 @@
-//! Makes both ends close a replication connection whose packets have been lost for 10 s.
+//! Makes both ends close a replication connection whose packets are lost: the sender after about 4 s, which
+//! frees the slot, and the standby after 7 s. The standby has then reconnected before the primary
+//! continues without it.
 //!
 //! That happens when either host gets a new address, or a firewall drops its state. PostgreSQL's
 //! own timeouts take a minute, in which the standby does not reconnect, and the old walsender keeps
@@ -15,13 +17,17 @@ use crate::settings::server_config::ServerConfig;
 use pgherd_sql_client::conninfo;
 use std::collections::BTreeMap;
 
-const RECEIVER_KEYWORDS: &str =
-    " keepalives_idle=4 keepalives_interval=2 keepalives_count=3 tcp_user_timeout=10000";
-const SENDER_KEYWORDS: &str = " options='-c tcp_keepalives_idle=4 -c tcp_keepalives_interval=2 \
-    -c tcp_keepalives_count=3'";
-/// Those of release 1.1.
-const FORMER_SENDER_KEYWORDS: &str = " options='-c tcp_keepalives_idle=4 \
-    -c tcp_keepalives_interval=2 -c tcp_keepalives_count=3 -c tcp_user_timeout=10000'";
+/// The current keywords come first. A standby keeps those of an earlier release with its upstream.
+const RECEIVER_KEYWORDS: [&str; 2] = [
+    " keepalives_idle=2 keepalives_interval=1 keepalives_count=5 tcp_user_timeout=7000",
+    " keepalives_idle=4 keepalives_interval=2 keepalives_count=3 tcp_user_timeout=10000",
+];
+const SENDER_KEYWORDS: [&str; 3] = [
+    " options='-c tcp_keepalives_idle=2 -c tcp_keepalives_interval=1 -c tcp_keepalives_count=2'",
+    " options='-c tcp_keepalives_idle=4 -c tcp_keepalives_interval=2 -c tcp_keepalives_count=3'",
+    " options='-c tcp_keepalives_idle=4 -c tcp_keepalives_interval=2 -c tcp_keepalives_count=3 \
+     -c tcp_user_timeout=10000'",
+];
 /// Before this version, a change of `primary_conninfo` needs a restart.
 const SINCE: u32 = 13;
 /// The user has chosen a timeout, or the standby would reconnect only after its delayed replay.
@@ -43,25 +49,24 @@ pub(crate) fn add(
     let applies = major_version >= SINCE && !DISABLED_BY.iter().any(is_set);
     let is_kept =
         |keywords: &str| kept.is_some_and(|text| text.contains(&keywords.replace('\'', "''")));
-    let may_add = |keywords: &&str| config.is_strict || kept.is_none() || is_kept(keywords);
+    let choose = |known: &[&'static str]| {
+        let current = known.first().filter(|_| config.is_strict || kept.is_none());
+        known.iter().find(|it| is_kept(it)).or(current).copied()
+    };
     if let Some(text) = section.get_mut("primary_conninfo")
         && applies
         && !text.is_empty()
     {
         let has_options = conninfo::parse(text).contains_key("options");
-        let sender = match is_kept(FORMER_SENDER_KEYWORDS) {
-            true => FORMER_SENDER_KEYWORDS,
-            false => SENDER_KEYWORDS,
-        };
-        let sender = (config.standby_cluster.is_none() && !has_options).then_some(sender);
-        let wanted = [RECEIVER_KEYWORDS].into_iter().chain(sender);
-        text.extend(wanted.filter(may_add));
+        let allows_options = config.standby_cluster.is_none() && !has_options;
+        text.extend(choose(&RECEIVER_KEYWORDS));
+        text.extend(choose(&SENDER_KEYWORDS).filter(|_| allows_options));
     }
 }
 
 pub(crate) fn strip(conninfo: &str) -> String {
-    let all = [RECEIVER_KEYWORDS, SENDER_KEYWORDS, FORMER_SENDER_KEYWORDS];
-    all.iter().fold(conninfo.to_owned(), |text, keywords| {
+    let all = RECEIVER_KEYWORDS.iter().chain(&SENDER_KEYWORDS);
+    all.fold(conninfo.to_owned(), |text, keywords| {
         text.replace(keywords, "")
     })
 }
@@ -97,7 +102,7 @@ mod tests {
         add(&mut section, &ServerConfig::default(), None, SINCE);
         assert_eq!(
             section["primary_conninfo"],
-            format!("{text}{RECEIVER_KEYWORDS}")
+            format!("{text}{}", RECEIVER_KEYWORDS[0])
         );
     }
 
@@ -106,7 +111,7 @@ mod tests {
         let before_promotion = conninfo(true, None);
         assert_eq!(conninfo(false, Some(&before_promotion)), before_promotion);
         assert_eq!(conninfo(true, Some("host=a")), "host=a");
-        let former = format!("host=a{RECEIVER_KEYWORDS}{FORMER_SENDER_KEYWORDS}");
+        let former = format!("host=a{}{}", RECEIVER_KEYWORDS[1], SENDER_KEYWORDS[2]);
         assert_eq!(conninfo(false, Some(&former.replace('\'', "''"))), former);
         assert_eq!(strip(&former), "host=a");
     }

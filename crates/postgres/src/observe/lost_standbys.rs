@@ -1,4 +1,4 @@
-//! Terminates the walsender of a standby that has acknowledged no packet for 10 s, because it keeps
+//! Terminates the walsender of a standby that has acknowledged no packet for 3 s, because it keeps
 //! the standby's slot and name. [`tcp_timeouts`] has the other half of this rule.
 
 use crate::config_files::tcp_timeouts;
@@ -11,7 +11,10 @@ use rustix::process::Signal;
 use std::path::Path;
 use std::time::Duration;
 
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
+/// The measurement doubles with each retransmission, so it exceeds this after up to twice as long.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
+/// A standby reconnects only after it has replayed the WAL that it has.
+const REPLAY_LAG_MAX: Duration = Duration::from_secs(10);
 const EXIT_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(super) async fn disconnect(server: &Postgres, senders: &[WalSender]) {
@@ -30,7 +33,6 @@ pub(super) async fn disconnect(server: &Postgres, senders: &[WalSender]) {
     }
 }
 
-/// A standby whose replay is delayed would reconnect only after that delay.
 fn may_be_lost(server: &Postgres, sender: &WalSender) -> bool {
     let has_users_timeout = || {
         let parameters = server.config().parameters;
@@ -44,7 +46,7 @@ fn may_be_lost(server: &Postgres, sender: &WalSender) -> bool {
     };
     sender.written < sender.sent
         && sender.replied_ms_ago > Some(millis(TIMEOUT) / 2)
-        && sender.replay_lag_ms < Some(millis(TIMEOUT))
+        && sender.replay_lag_ms < Some(millis(REPLAY_LAG_MAX))
         && is_member()
         && !has_users_timeout()
 }

@@ -155,6 +155,8 @@ fn sync_report(row: &SimpleQueryRow) -> SyncReport {
     SyncReport {
         names: text("sync_names").to_owned(),
         flag: SyncFlag::Unproven,
+        checkpointer_is_busy: false,
+        awaits_disk: text("awaits_disk") == "t",
         managed: false,
         user_names: String::new(),
         commit: text("sync_commit").to_owned(),

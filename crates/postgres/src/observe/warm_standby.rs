@@ -42,7 +42,10 @@ fn read(server: &Postgres, postmaster: &Postmaster) -> Option<RunningServer> {
     let mut titles = descendants(postmaster.pid).into_iter().filter_map(title);
     let streamed = titles.find_map(|title| without_login::streamed_to(&title));
     let (timeline, end) = wal_end(server, postmaster)?;
-    let (set_by_agent, user_names) = (names.set_by_agent(), server.users_standby_names(true));
+    let (set_by_agent, user_names) = (
+        server.own_standby_names(true),
+        server.users_standby_names(true),
+    );
     Some(RunningServer {
         in_recovery: true,
         timeline: Some(timeline),

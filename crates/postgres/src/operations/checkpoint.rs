@@ -1,5 +1,6 @@
 //! Runs a checkpoint for as long as the checkpointer makes progress.
 
+use crate::observe::busy_checkpointer::STALL_TIMEOUT;
 use crate::server::Postgres;
 use crate::server::control_data::major_version;
 use crate::server::session::{Session, own_address};
@@ -9,7 +10,6 @@ use pgherd_process::{WorkTimer, written_bytes};
 use pgherd_types::{Result, ResultExt, bail};
 use std::time::Duration;
 
-const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The largest `statement_timeout` is 24 days.
 const STATEMENT_TIMEOUT: Duration = Duration::from_millis(i32::MAX as u64);

@@ -1,16 +1,17 @@
-//! The checkpoint after a promotion. `pg_control` shows the old timeline until then, which would
-//! mislead pg_rewind and a restart.
+//! The first checkpoint after a promotion. `pg_control` shows the old timeline until then, which would
+//! mislead pg_rewind. PostgreSQL spreads that checkpoint, and pgherd hurries it only for a rewind.
 //!
 //! During a fast checkpoint the checkpointer does not reload `synchronous_standby_names`, so commits
 //! cannot stop waiting for the last standby. A long one therefore begins only once the first standby
-//! has been admitted or dropped. The spread checkpoint that PostgreSQL has begun runs meanwhile.
+//! has been admitted or dropped.
 
 use crate::config_files::sync_flag;
 use crate::operations::checkpoint::checkpoint;
 use crate::server::Postgres;
+use crate::server::session::STATEMENT_TIMEOUT;
 use crate::sql::queries;
 use pgherd_postmaster::find_postmaster;
-use pgherd_types::{Promotion, Result, log_warning};
+use pgherd_types::{Result, log_warning};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,41 +22,28 @@ const LONG_CHECKPOINT_WAL_BYTES: u64 = 16 << 20;
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-pub(super) fn run_in_background(server: &Arc<Postgres>, promotion: &Promotion) {
-    let server = server.clone();
-    let wal_bytes = promotion
-        .switch_point()
-        .ahead_of(promotion.control.redo_lsn);
-    let work = move || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build();
-        let result = runtime.map(|runtime| runtime.block_on(run(&server, wal_bytes)));
-        // A shutdown interrupts the statement, and writes a checkpoint itself.
-        let postmaster = find_postmaster(&server.options.data_dir);
-        if let Ok(Err(e)) = result
-            && postmaster.is_some_and(|it| it.accepts_clients())
-        {
-            log_warning!(
-                "could not complete the checkpoint after the promotion: {e}",
-                hint = "run CHECKPOINT, because rewinds of other members wait for it"
-            );
-        }
-    };
-    let spawned = std::thread::Builder::new()
-        .name("checkpoint".to_owned())
-        .spawn(work);
-    if let Err(e) = spawned {
+pub async fn checkpoint_for_rewind(server: Arc<Postgres>) {
+    log::info!("running a checkpoint, because a member may need it for its rewind");
+    // A shutdown interrupts the statement, and writes a checkpoint itself.
+    let is_running =
+        || find_postmaster(&server.options.data_dir).is_some_and(|it| it.accepts_clients());
+    if let Err(e) = run(&server).await
+        && is_running()
+    {
         log_warning!(
-            "could not start the checkpoint after the promotion: {e}",
+            "could not complete the checkpoint after the promotion: {e}",
             hint = "run CHECKPOINT, because rewinds of other members wait for it"
         );
     }
 }
 
-async fn run(server: &Postgres, wal_bytes: u64) -> Result<()> {
+async fn run(server: &Postgres) -> Result<()> {
+    let is_long = format!(
+        "SELECT FROM pg_control_checkpoint() WHERE pg_current_wal_lsn() - redo_lsn > {LONG_CHECKPOINT_WAL_BYTES}"
+    );
+    let session = queries::reuse_or_open(server).await?;
     // In strict mode the last standby is never dropped.
-    if wal_bytes > LONG_CHECKPOINT_WAL_BYTES && !server.config().is_strict {
+    if !server.config().is_strict && !session.rows(&is_long, STATEMENT_TIMEOUT).await?.is_empty() {
         let _ = tokio::time::timeout(ADMISSION_TIMEOUT, await_first_standby(server)).await;
     }
     checkpoint(server, drop).await

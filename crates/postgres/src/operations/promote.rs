@@ -7,7 +7,6 @@ use crate::config_files::restore_command::{self, HangingCommand};
 use crate::config_files::{Recovery, warm_reload};
 use crate::data_dir::contents::observe_data_directory;
 use crate::data_dir::wal::{promotion_floor, timeline_files};
-use crate::operations::first_checkpoint;
 use crate::operations::start::start_replica;
 use crate::operations::stop::stop_fast;
 use crate::process::control::OperationControl;
@@ -60,6 +59,10 @@ pub async fn promote(
 ) -> Outcome<()> {
     let options = &server.options;
     leave_unreplayed_timelines(server, control).await?;
+    if server.own_standby_names(true).is_none() {
+        // The value from an earlier term must not return with the role.
+        server.standby_names.set(&server.state, None)?;
+    }
     if queries::accepts_no_sessions(server).await {
         // An earlier agent may have recorded the synchronous standbys without applying them.
         warm_reload::apply_standby_names(server).await?;
@@ -109,7 +112,6 @@ pub async fn promote(
     // The recovery targets stay in the file. If they were removed, the running server would show a
     // pending restart.
     reload::rewrite(server, Recovery::Standby(None), Reload::Always).await?;
-    first_checkpoint::run_in_background(server, &promotion);
     Ok(())
 }
 
@@ -197,8 +199,10 @@ fn wait_until_writable(
     while !startup.wait(PROMOTION_POLL_INTERVAL) {
         control.may_be_writable()?;
         restore_command.end();
-        let is_repetition_due = ordered_at.elapsed() >= SIGNAL_REPEAT_INTERVAL;
-        if is_repetition_due && order_file(server).exists() {
+        if !order_file(server).exists() {
+            // PostgreSQL can accept the request, and then sleep for `wal_retrieve_retry_interval`.
+            let _ = startup.signal(Signal::USR2);
+        } else if ordered_at.elapsed() >= SIGNAL_REPEAT_INTERVAL {
             server.killer().signal_postmaster(Signal::USR1);
             ordered_at = Instant::now();
         }

@@ -8,7 +8,7 @@ use crate::server::session::STATEMENT_TIMEOUT;
 use crate::sql::queries;
 use pgherd_clock::boottime;
 use pgherd_sql_client::error::SqlError;
-use pgherd_types::{Lsn, ProgressTimer, Result};
+use pgherd_types::{Lsn, ProgressTimer, Result, bail};
 use std::time::Duration;
 
 /// The shutdown sends this much WAL in a moment.
@@ -32,28 +32,42 @@ pub async fn prepare_shutdown(server: &Postgres, mut report: impl FnMut(u64)) ->
         report(bytes);
     };
     checkpoint(server, report_written).await?;
-    if let Err(cause) = await_standby(server, |flushed| report(written + flushed)).await {
-        log::info!("not waiting for a standby before the shutdown: {cause}");
+    match await_standby(server, |flushed| report(written + flushed)).await {
+        Ok(Backlog::Sent) => {}
+        Ok(Backlog::Grows) => bail!("WAL is written faster than any standby receives it"),
+        Err(cause) => log::info!("not waiting for a standby before the shutdown: {cause}"),
     }
     Ok(())
 }
 
-/// Waits until a standby has flushed the WAL that exists now, as long as one advances.
-async fn await_standby(server: &Postgres, mut report: impl FnMut(u64)) -> Result<(), SqlError> {
+enum Backlog {
+    Sent,
+    /// Any further preparation would prolong the shutdown.
+    Grows,
+}
+
+/// Waits until a standby has flushed the WAL that exists now, as long as one gains on the primary.
+async fn await_standby(
+    server: &Postgres,
+    mut report: impl FnMut(u64),
+) -> Result<Backlog, SqlError> {
     let session = queries::reuse_or_open(server).await?;
     let (mut target, mut start) = (None, None);
     let mut timer = ProgressTimer::start(None, boottime());
     loop {
         let rows = session.rows(POSITIONS, STATEMENT_TIMEOUT).await?;
         let column = |index| rows.first()?.get(index);
-        target = target.or(column(0).and_then(|text| text.parse::<Lsn>().ok()));
+        let end = column(0).and_then(|text| text.parse::<Lsn>().ok());
         let flushed = column(1).and_then(|text| text.parse().ok()).map(Lsn);
-        start = start.or(flushed);
+        (target, start) = (target.or(end), start.or(flushed));
         timer.observe(flushed, boottime());
         if distance(flushed, target) <= BACKLOG_BYTES_MAX
             || timer.is_stalled(STALL_TIMEOUT, boottime())
         {
-            return Ok(());
+            return Ok(Backlog::Sent);
+        }
+        if distance(flushed, end) > distance(start, target) + BACKLOG_BYTES_MAX {
+            return Ok(Backlog::Grows);
         }
         report(distance(start, flushed));
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -2,6 +2,7 @@
 
 use crate::config_files::waited_slots;
 use crate::operations::checkpoint::checkpoint;
+use crate::operations::pending_clients::PendingClients;
 use crate::operations::shutdown_timer::{self, ShutdownTimer};
 use crate::operations::waiting_workers::WaitingWorkers;
 use crate::operations::wal_receivers::WalReceivers;
@@ -50,7 +51,7 @@ pub fn stop_immediately(server: &Postgres, control: &OperationControl) -> Outcom
 ///
 /// It escalates to an immediate shutdown if the shutdown stalls (`ShutdownTimer`), if the server
 /// is restarting after a crash, or on `hurry` or `cancel`, because a shutdown cannot be undone.
-/// Stalled WAL receivers are disconnected. The caller is notified when only archiving remains.
+/// Stalled WAL receivers and clients are disconnected. The caller is notified when only archiving remains.
 pub async fn stop_fast(server: &Postgres, control: &OperationControl) -> Outcome<()> {
     let Some(postmaster) = find_postmaster(&server.options.data_dir) else {
         return server.kill_all();
@@ -93,6 +94,7 @@ pub async fn stop_fast(server: &Postgres, control: &OperationControl) -> Outcome
         PidFileStatus::Ready | PidFileStatus::Stopping
     );
     let mut workers = WaitingWorkers::new(server, &postmaster);
+    let mut clients = PendingClients::new(&postmaster);
     let mut archives_since = None;
     let ends_within_step = || {
         process
@@ -100,6 +102,7 @@ pub async fn stop_fast(server: &Postgres, control: &OperationControl) -> Outcome
             .is_none_or(|process| process.wait(STOP_POLL_INTERVAL))
     };
     while !ends_within_step() {
+        clients.disconnect();
         if let Some(receivers) = &mut receivers {
             receivers.terminate_stalled(watch.is_writing_checkpoint(), archives_since.is_some());
         }

@@ -25,6 +25,8 @@ pub(crate) struct Directives {
     pub waited_slots: WaitedSlots,
     /// Set while slots are being invalidated. See `operations/invalidate_slots.rs`.
     pub slot_limit: Mutex<Option<SlotLimit>>,
+    /// Held during an invalidation, including its preparation.
+    pub invalidation: std::sync::Arc<tokio::sync::Mutex<()>>,
     /// Replay must not wait for queries. See `operations/unblock_replay.rs`.
     pub cancels_conflicts: AtomicBool,
 }
@@ -158,6 +160,19 @@ impl Postgres {
         self.directives
             .standby_feedback()
             .is_some_and(|feedback| feedback.is_needed && feedback.may_copy_slots)
+    }
+
+    /// Sets whether commits would wait if this standby were promoted. The next write of the
+    /// configuration files applies it.
+    pub fn set_sync_flag(&self, is_on: bool) {
+        self.standby_names.set_standby_flag(is_on);
+    }
+
+    /// The `synchronous_standby_names` that pgherd has set for this server in this role.
+    pub(crate) fn own_standby_names(&self, is_standby: bool) -> Option<String> {
+        let owner = &self.standby_names;
+        let has_flag = is_standby && self.config().is_synchronous && owner.standby_flag().is_some();
+        owner.set_by_agent().filter(|_| !has_flag)
     }
 
     /// Sets the slots for `synchronized_standby_slots`: consumers of logical slots wait for these

@@ -26,6 +26,8 @@ pub(crate) struct StandbyNamesOwner {
 struct Inner {
     /// `None` if the user's value applies.
     set: Option<String>,
+    /// Overrides `set` on a standby, until the next change: whether the value must not be empty.
+    standby_flag: Option<bool>,
     /// Incremented when a change begins, and when it takes effect.
     changes: u64,
     /// A change has begun, and some server process may still use the former value.
@@ -117,6 +119,14 @@ impl StandbyNamesOwner {
         self.inner().set.clone()
     }
 
+    pub fn standby_flag(&self) -> Option<bool> {
+        self.inner().standby_flag
+    }
+
+    pub fn set_standby_flag(&self, is_on: bool) {
+        self.inner().standby_flag = Some(is_on);
+    }
+
     /// Whether the effective value lists standbys, and all of them are pending.
     pub fn awaits_first_admission(&self) -> bool {
         let inner = self.inner();
@@ -137,7 +147,7 @@ impl StandbyNamesOwner {
             None if inner.set.is_some() => self.forget()?,
             Some(_) | None => {}
         }
-        inner.set = names.map(str::to_owned);
+        (inner.set, inner.standby_flag) = (names.map(str::to_owned), None);
         Ok(())
     }
 

@@ -34,6 +34,8 @@ pub struct ServerConfig {
     pub overlays: BTreeMap<RoleClass, Overlay>,
     /// Set if this cluster is a standby cluster: its leader streams from another cluster.
     pub standby_cluster: Option<StandbySection>,
+    /// A synchronous mode is on.
+    pub is_synchronous: bool,
     /// `synchronous_mode_strict`.
     pub is_strict: bool,
     /// `synchronous_mode_strict` applies, because a synchronous mode is on.
@@ -130,6 +132,7 @@ impl ServerConfig {
             pg_hosts: local_or(&options.pg_hosts, &shared.pg_hosts),
             recovery,
             overlays: overlays(options, &shared.roles, findings),
+            is_synchronous: settings.sync_mode() != pgherd_types::SyncMode::Off,
             is_strict: settings.sync.strict,
             requires_standby: settings.is_strict(),
             use_slots: settings.use_slots,

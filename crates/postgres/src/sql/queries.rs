@@ -51,6 +51,8 @@ SELECT pg_is_in_recovery() AS in_recovery,
     (SELECT json_agg(json_build_object('pid', w.pid, 'since', w.query_start::text)) FROM
       (SELECT pid, query_start FROM pg_stat_activity WHERE wait_event = 'SyncRep' ORDER BY query_start LIMIT 100) AS w)
     END AS sync_waiting,
+  a.waits_for_standby AND current_setting('synchronous_standby_names') = '' AS waits_without_names,
+  a.awaits_disk, a.checkpointer,
   (SELECT json_agg(json_build_object('usename', usename, 'application_name', application_name, 'client_addr', client_addr,
      'state', state, 'sync_state', sync_state, 'sync_priority', sync_priority, 'pid', pid, 'sent', sent_lsn,
      'written', write_lsn, 'flushed', flush_lsn, 'replayed', replay_lsn, 'replied', {reply_time},
@@ -58,7 +60,11 @@ SELECT pg_is_in_recovery() AS in_recovery,
      'replay_lag_ms', round(extract(epoch FROM replay_lag) * 1000))) FROM pg_stat_replication
      WHERE pid <> pg_backend_pid()) AS walsenders,
   CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END AS flushed
-FROM pg_stat_get_wal_receiver() AS r";
+FROM pg_stat_get_wal_receiver() AS r,
+  (SELECT bool_or(wait_event = 'SyncRep') AS waits_for_standby,
+     bool_or(backend_type = 'client backend' AND wait_event ~* '^WAL(Write|Sync)') AS awaits_disk,
+     max(pid || ' ' || COALESCE(wait_event, '')) FILTER (WHERE backend_type = 'checkpointer') AS checkpointer
+   FROM pg_stat_get_activity(NULL)) AS a";
 
 /// The column with the position up to which the WAL receiver has written.
 fn written_column(major_version: u32) -> &'static str {

@@ -44,7 +44,7 @@ SELECT json_build_object(
       'timeout_s', extract(epoch FROM current_setting('checkpoint_timeout')::interval)::bigint,
       'next_xid', txid_snapshot_xmax(txid_current_snapshot())) FROM pg_control_checkpoint()),
   'tls', CASE WHEN current_setting('ssl')::bool THEN json_build_object(
-      'ca_file', current_setting('ssl_ca_file'), 'crl_file', current_setting('ssl_crl_file')) END,
+      'cert_file', current_setting('ssl_cert_file'), 'ca_file', current_setting('ssl_ca_file'), 'crl_file', current_setting('ssl_crl_file')) END,
   'library_path', current_setting('dynamic_library_path'),
   'library_directory', (SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'))";
 
@@ -83,6 +83,7 @@ pub(crate) struct Checkpoint {
 /// Empty if unset.
 #[derive(Deserialize)]
 pub(crate) struct TlsFiles {
+    pub cert_file: String,
     pub ca_file: String,
     pub crl_file: String,
 }

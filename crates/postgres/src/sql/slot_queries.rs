@@ -191,14 +191,14 @@ pub(crate) async fn advance_logical(
         .map(drop)
 }
 
-/// Whether an intact slot retains more WAL than this.
-pub(crate) async fn any_retains(session: &Session, bytes: u64) -> Result<bool, SqlError> {
-    let query = format!(
-        "SELECT slot_name FROM pg_replication_slots WHERE wal_status <> 'lost'
-           AND pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()
-             ELSE pg_current_wal_lsn() END, restart_lsn) > {bytes}"
-    );
-    Ok(!session.rows(&query, STATEMENT_TIMEOUT).await?.is_empty())
+/// How much WAL each valid slot retains.
+pub(crate) async fn retained_bytes(session: &Session) -> Result<BTreeMap<String, u64>, SqlError> {
+    let query = "SELECT slot_name, pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery()
+        THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END, restart_lsn)
+        FROM pg_replication_slots WHERE wal_status <> 'lost'";
+    let rows = session.rows(query, STATEMENT_TIMEOUT).await?;
+    let pairs = (rows.iter()).filter_map(|row| Some((text(row, 0), row.get(1)?.parse().ok()?)));
+    Ok(pairs.collect())
 }
 
 /// The physical slots that are in use.

@@ -33,6 +33,7 @@ impl World {
         self.check_cost();
         self.check_planned_pause();
         self.check_slow_standby();
+        self.check_write_pause();
         self.check_deadlines();
     }
 

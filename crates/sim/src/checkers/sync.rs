@@ -31,6 +31,7 @@ pub struct QuorumGuarantee {
 impl World {
     /// Records a commit that was acknowledged to the client.
     pub fn acknowledge(&mut self, n: usize, end: u64) {
+        self.checks.acknowledged_at = self.now;
         let Some(timeline) = self.nodes[n].pg.data.as_ref().map(|data| data.timeline) else {
             return;
         };

@@ -81,6 +81,14 @@ fn a_users_slot_yields_last_with_the_setting() {
     assert_eq!(steps(enabled(), &[("cdc", 81)]).0, Some(70));
     let both = steps(enabled(), &[("b", 70), ("cdc", 65)]);
     assert_eq!(both, (None, "b".into()));
+    let close = steps(enabled(), &[("b", 61), ("cdc", 50)]);
+    assert_eq!(
+        close,
+        (None, "b".into()),
+        "it could reach the limit meanwhile"
+    );
+    let far = target(&view(enabled(), &[("b", 61), ("cdc", 10)]));
+    assert!(far.wal_limit > far.spared.get("cdc").copied() && far.spared.len() == 1);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Finds the certificates of the running server and of the agent's connections that expire soon.
-//! PostgreSQL keeps using the files of its last successful reload, whatever is on disk now.
+//! PostgreSQL keeps using the files of its last successful reload, whatever is on disk now, so
+//! the agent reloads once such a file has been renewed. Any other change may be a step of a rotation.
 
 use super::{Finding, Inputs};
 use crate::conditions::CERTIFICATE_EXPIRING;
@@ -29,6 +30,7 @@ pub(super) fn check(
     facts: &ServerFacts,
     loaded: &mut LoadedFiles,
 ) -> Vec<Finding> {
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
     let mut expiries = of_connections(server);
     if let Some(files) = &facts.tls {
         loaded.update(server, files, &facts.loaded_at);
@@ -50,9 +52,23 @@ pub(super) fn check(
                 lists.and_then(Expiry::of_revocation_lists),
             ),
         ];
+        let read = |path| PemFile::read(&server.options.data_dir.join(path)).ok();
+        let on_disk = [
+            (read(&files.cert_file).and_then(|it| it.certificates().ok()))
+                .and_then(|it| Expiry::of_chain(&it)),
+            read(&files.ca_file).and_then(|it| Expiry::of_bundle(&it, &chain)),
+            read(&files.crl_file).and_then(|it| Expiry::of_revocation_lists(&it)),
+        ];
+        let mut pairs = in_use.iter().zip(&on_disk);
+        if let Some(((subject, _), _)) =
+            pairs.find(|((_, old), new)| Expiry::is_renewed(*old, **new, now))
+            && let Some(agent) = server.agent.as_ref().filter(|it| !it.is_left_alone())
+        {
+            log::info!("reloading PostgreSQL, because {subject} has been renewed on disk");
+            agent.reload();
+        }
         expiries.extend(in_use.map(|(subject, expiry)| (subject.to_owned(), expiry)));
     }
-    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
     let finding = |(subject, expiry): (String, Option<Expiry>)| {
         let text = err!("{subject} {}", expiry?.warning(now)?);
         Some(Finding::new(&CERTIFICATE_EXPIRING, &subject, text))
