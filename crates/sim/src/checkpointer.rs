@@ -14,8 +14,9 @@ use pgherd_types::{StandbyNames, SyncFlag, SyncKind, SyncMode};
 const SETTLED_AT: u64 = 45_000;
 /// Commits have stopped waiting for a failed standby after this time.
 const OUTAGE_MS: u64 = 30_000;
-/// The longest write pause of a planned event, and of a power loss.
-const PLANNED_PAUSE_MS: u64 = 2_500;
+/// The longest write pause of a planned event, and of a power loss. With two databases, the first
+/// includes the start of the former primary.
+const PLANNED_PAUSE_MS: u64 = 3_500;
 const FAILOVER_PAUSE_MS: u64 = 6_000;
 
 impl Setup {
@@ -49,7 +50,7 @@ impl Setup {
             target,
             lasts: Some(70_000),
         });
-        setup.write_pause_max_ms = Some(pause_ms);
+        (setup.write_every, setup.write_pause_max_ms) = (100, Some(pause_ms));
         setup
     }
 
