@@ -93,7 +93,7 @@ GATE = (
     # The likeliest failures come first.
     named("slow.servers"),
     system("hosts.release", "release"),
-    Part("chaos.slow", {"PROFILE": "slow", "INIT": "default", "MINUTES": 4, "SEED": 1}, Share.CORE),
+    Part("chaos.slow", {"PART": "chaos", "PROFILE": "slow", "INIT": "default", "MINUTES": 4, "SEED": 1}, Share.CORE),
     system("hosts.routine", "routine.test_replacing_all_servers", "routine.test_rotating_the_secrets_and_changing_the_networks"),
     Part("chaos.witness", {"INIT": "default", "DATABASES": 2, "MINUTES": 4, "SEED": 2}, Share.CORE),
     system(
@@ -184,6 +184,7 @@ NIGHTLY = (
     *modules("hosts"),
     *modules("manual"),
     Part("chaos.faults"),
+    Part("chaos.pauses", {"PART": "pauses", "PROFILE": "slow", "INIT": "default", "MINUTES": 10}),
     *modules("restore"),
     *modules("upgrade"),
     *modules("managed"),

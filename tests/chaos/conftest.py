@@ -22,7 +22,7 @@ from harness.workload import Workload, configure_for_workload
 
 from . import plan
 from .checker import Checker
-from .clusters import LocalCliCluster, create_cluster
+from .clusters import LocalCliCluster, ProductionCluster, create_cluster
 from .faults import Faults
 from .history import History, wall_clock
 from .managed_faults import ManagedStoreFaults
@@ -32,6 +32,7 @@ from .soak.criteria import FULL_RUN_MINUTES
 from .supervisor import Supervisor
 
 MINUTES = 5
+TIMED_MODULE = "test_pauses.py"
 TTL = 8
 DISK_BYTES = 1 << 30
 # With 16 MB segments, the saved diverged WAL alone can reach its limit of 1 GiB.
@@ -106,7 +107,9 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     selected = "soak" if config.option.soak else "test_load.py" if config.option.load else "test_chaos.py"
-    items[:] = [item for item in items if item.path.is_relative_to(Path(__file__).with_name(selected))]
+    # Without a synchronous mode, a failover waits for the lease to expire.
+    with_timed = config.option.profile == "slow" and config.option.init == "default" and not config.option.only
+    items[:] = [item for item in items if item.path.is_relative_to(Path(__file__).with_name(selected)) or (with_timed and item.path.name == TIMED_MODULE)]
     # The name determines the log directory, which concurrent runs must not share.
     for item in items:
         item.name += f"-{os.getpid()}"
@@ -136,7 +139,8 @@ def modes(pytestconfig: pytest.Config) -> Config:
 
 
 @pytest.fixture
-def run(pytestconfig: pytest.Config, layout: plan.Layout, modes: Config, scratch_dir: Path, pgherd: Product) -> Iterator[Run]:
+def run(request: pytest.FixtureRequest, layout: plan.Layout, modes: Config, scratch_dir: Path, pgherd: Product) -> Iterator[Run]:
+    pytestconfig, is_timed = request.config, request.path.name == TIMED_MODULE
     init, with_workload = pytestconfig.option.init, not pytestconfig.option.no_workload
     synchronous = init == "default" if init else pytestconfig.option.mode != "asynchronous"
     managed = layout.managed
@@ -152,15 +156,17 @@ def run(pytestconfig: pytest.Config, layout: plan.Layout, modes: Config, scratch
             timeline.write(f"{wall_clock(time.monotonic())} {text}\n")
 
         network = stack.enter_context(Network())
-        if init:
+        if is_timed:
+            cluster = ProductionCluster(scratch_dir, pgherd, layout.database_count, network)
+        elif init:
             cluster = LocalCliCluster(scratch_dir, pgherd, layout.database_count, network, INIT_OPTIONS[init])
         else:
             base = SmallWalCluster if layout.store in plan.KUBERNETES else SmallWalVirtualIpCluster
             cluster = create_cluster(base, layout, scratch_dir, pgherd, DYNAMIC | modes, network)
         if with_workload:
             configure_for_workload(cluster)
-        profile = SlowProfile(cluster) if pytestconfig.option.profile == "slow" else None
-        disk_bytes = SLOW_DISK_BYTES if profile else INIT_DISK_BYTES if init else DISK_BYTES
+        profile = SlowProfile(cluster) if pytestconfig.option.profile == "slow" and not is_timed else None
+        disk_bytes = SLOW_DISK_BYTES if profile or is_timed else INIT_DISK_BYTES if init else DISK_BYTES
         # A tmpfs cannot be frozen.
         disk_type, faults_type = (Disk, ManagedStoreFaults) if managed else (MemoryDisk, Faults)
         disks = {node: stack.enter_context(disk_type(node.home / "disk", disk_bytes)) for node in cluster.machines}

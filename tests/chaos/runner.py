@@ -102,6 +102,19 @@ class Run:
         self.recovery_times.append(time.monotonic() - start)
         self.announce(f"    recovered {self.recovery_times[-1]:.1f} s after the last fault")
 
+    def check_recovery(self, timeout: float) -> None:
+        """Waits for the recovery, and checks for split-brain and data loss."""
+        history = self.checker.history
+        try:
+            self.wait_for_recovery(timeout)
+        finally:
+            # A split-brain is also reported if the cluster does not recover.
+            assert history.split_brains() == []
+        if lost := self.checker.collect_lost_ids():
+            first = next(commit for commit in history.commits() if commit.id == lost[0])
+            self.announce(f"    {len(lost)} acknowledged commits were lost, the first is {first}")
+        assert not (lost and self.checker.synchronous), "acknowledged commits were lost in a synchronous mode"
+
     def verify_workload(self) -> None:
         if self.workload:
             self.workload.verify()

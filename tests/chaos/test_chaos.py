@@ -11,16 +11,7 @@ from .runner import Run, sleep_until
 def check_round(run: Run, planned: plan.Round, recovery_timeout: float) -> None:
     early_failovers = run.early_failovers()
     run.inject(planned)
-    history = run.checker.history
-    try:
-        run.wait_for_recovery(recovery_timeout)
-    finally:
-        # A split-brain is also reported if the cluster does not recover.
-        assert history.split_brains() == []
-    if lost := run.checker.collect_lost_ids():
-        first = next(commit for commit in history.commits() if commit.id == lost[0])
-        run.announce(f"    {len(lost)} acknowledged commits were lost, the first is {first}")
-    assert not (lost and run.checker.synchronous), "acknowledged commits were lost in a synchronous mode"
+    run.check_recovery(recovery_timeout)
     if len(planned.faults) == 1 and planned.faults[0].kind in plan.LINK_FAULTS:
         assert run.early_failovers() == early_failovers, "one broken link caused an early failover, although the primary could reach the DCS"
 
