@@ -416,6 +416,9 @@ pub fn service_lines(cluster: &Cluster) -> Vec<Note> {
     let members = || cluster.members.values();
     notes.extend(members().filter_map(|it| Some(Note::about(&it.name, it.doc.progress?))));
     notes.extend(members().filter_map(|it| Some(Note::about(&it.name, it.doc.checkpoint?))));
+    notes.extend(
+        members().filter_map(|it| Some(Note::about(&it.name, it.doc.checkpointer_wait()?))),
+    );
     notes.extend(members().filter_map(|it| {
         let cause = it.doc.ineligible.clone()?;
         Some(Note::about(

@@ -62,6 +62,12 @@ pub fn members_work(cluster: &Cluster) -> String {
     for (name, member) in &cluster.members {
         text.extend(member.doc.progress.map(|it| format!("; {name}: {it}")));
         text.extend(member.doc.checkpoint.map(|it| format!("; {name}: {it}")));
+        text.extend(
+            member
+                .doc
+                .checkpointer_wait()
+                .map(|it| format!("; {name}: {it}")),
+        );
     }
     text
 }

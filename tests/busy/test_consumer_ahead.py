@@ -208,6 +208,7 @@ def test_a_subscriber_that_the_new_wal_has_passed_is_stopped_also_on_the_next_pr
     assert cluster.assert_recovers() is primary
     refusal = cluster.cli("switchover", "--force", node=primary)
     assert refusal.returncode == 1 and "only this primary keeps its changes" in refusal.stdout, refusal
+    wait_until("no standby has a readable copy", lambda: all(slots(node) == {"feed": "physical"} for node in cluster.others(primary)))
     with primary.vanished():
         successor = cluster.wait_for_writes()
         cluster.wait_for_problem(successor, "consumer_ahead", successor)

@@ -107,8 +107,8 @@ def test_a_permanent_slot_that_a_failover_has_lost_stops_its_consumer(cluster) -
     assert cluster.assert_recovers() is primary
     cluster.wait_for_problem(primary, "consumer_ahead", primary)
     assert primary.query(slot_type) == [("physical",)]
-    wait_until("the former primary has dropped its placeholder", lambda: not standby.query(slot_type))
 
     primary.query("SELECT pg_drop_replication_slot('feed')")
     wait_until("the slot is created again", lambda: primary.query(slot_type) == [("logical",)])
     wait_until("the condition ends", lambda: "consumer_ahead" not in dict(cluster.problems(primary)))
+    wait_until("the standby has dropped its placeholder", lambda: standby.query(slot_type) != [("physical",)])

@@ -146,6 +146,9 @@ SLOW_VOTERS = Scenario(
     "slow_voters", f"five databases: both voters receive only {_VOTER_MBIT} Mbit/s, and commits write {_BATCH_BYTES // MB} MB", _slow_down_voters,
     layout=Layout(databases=5, dynamic={"synchronous_spare_count": -1}),
 )
+SLOW_VOTERS_ONE_SPARE = Scenario(
+    "slow_voters_one_spare", "the same with four databases", _slow_down_voters, layout=Layout(databases=4, dynamic={"synchronous_spare_count": -1}),
+)
 STALLED_HANDSHAKE = Scenario("stalled_handshake", _HANDSHAKE, _switch_over_during_handshake)
 STALLED_HANDSHAKE_TWO = Scenario("stalled_handshake_two", f"two databases: {_HANDSHAKE}", _switch_over_during_handshake, layout=TWO_DATABASES)
 DROPPED_CONNECTION = Scenario(

@@ -26,8 +26,9 @@ def test_backlog_does_not_grow_while_the_agent_stops(measure: Measure) -> None:
     assert outcome.primary == "moved"
 
 
-def test_current_spares_replace_slow_voters(measure: Measure) -> None:
-    outcome = measure(scenarios.SLOW_VOTERS)
+@pytest.mark.parametrize("scenario", [scenarios.SLOW_VOTERS, scenarios.SLOW_VOTERS_ONE_SPARE], ids=["two", "one"])
+def test_current_spares_replace_slow_voters(measure: Measure, scenario: Scenario) -> None:
+    outcome = measure(scenario)
     assert outcome.lost_commits == 0
     assert outcome.write_gap_s <= MAX_DOWNTIME_S
     assert outcome.asynchronous_commits == 0

@@ -227,6 +227,16 @@ impl MemberDoc {
         let host = host.trim_start_matches('[').trim_end_matches(']');
         (!host.is_empty()).then(|| (host.to_owned(), port))
     }
+    /// What waits for this member's checkpointer, if anything does.
+    pub fn checkpointer_wait(&self) -> Option<&'static str> {
+        self.awaits_checkpointer.filter(|it| *it > 0)?;
+        Some(match self.role {
+            Some(Role::Primary) => {
+                "the stop of the last synchronous standby waits for a checkpoint"
+            }
+            _ => "a switchover to this member waits for its restartpoint",
+        })
+    }
     /// The document without WAL positions, lag, latency and progress, which change constantly and
     /// need not be published promptly. The names of the standbys remain: until a new one is listed,
     /// the leader's next position would make it appear to lag.

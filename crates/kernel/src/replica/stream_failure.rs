@@ -34,19 +34,28 @@ pub fn remedy(
         });
     }
     let name = view.me.tags.replicatefrom.as_deref()?.into();
-    let source = cluster.members.get(&name).filter(|it| {
-        it.doc.is_streaming()
-            && it.doc.endpoint() == running.upstream
-            && !view.upstream.avoids(&name)
-    })?;
+    let source = cluster
+        .members
+        .get(&name)
+        .filter(|it| it.doc.is_streaming())?;
     let reason = Reason::UpstreamUnreachable {
         upstream: source.name.clone(),
         leader: leader.name.clone(),
     };
-    let detour = ViewUpdate::Detours(Detour {
-        around: name,
-        until: Lsn::default(),
-        retry_at: now + SOURCE_RETRY_INTERVAL,
-    });
-    Some(set_upstream(view, now, Some(leader.upstream()?), reason).with_update(detour))
+    let detour = |retry_at| {
+        ViewUpdate::Detours(Detour {
+            around: name.clone(),
+            until: Lsn::default(),
+            retry_at,
+        })
+    };
+    match view.upstream.detour() {
+        None if running.upstream == source.doc.endpoint() => {
+            let follow = set_upstream(view, now, Some(leader.upstream()?), reason);
+            Some(follow.with_update(detour(now + SOURCE_RETRY_INTERVAL)))
+        }
+        // The leader is unreachable too, and the source may recover first.
+        Some(it) if now < it.retry_at => Some(Verdict::hold(reason).with_update(detour(now))),
+        _ => None,
+    }
 }

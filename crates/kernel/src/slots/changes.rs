@@ -39,19 +39,27 @@ pub(super) fn changes(
     let awaits_list = (view.settings.adopts_slots() || !wants.of_consumers.is_empty())
         && running.in_recovery
         && !(cluster.status_is_leaders && cluster.status.published_by.is_some());
-    let mut unstopped = stopped::pending(view, cluster, running);
-    unstopped.retain(|_, _| !running.in_recovery);
     let publisher = cluster.status.published_by.as_ref();
-    let is_succeeded = running.in_recovery
+    let follows_primary = running.in_recovery
         && cluster.status_is_leaders
         && publisher.is_some_and(|(name, _)| *name != view.me.name);
+    let mut unstopped = stopped::pending(view, cluster, running);
+    // Only PostgreSQL can drop a copy that it has synchronized.
+    let is_taken = |name: &str| {
+        (running.slots.iter()).any(|it| it.name == name && (it.stops_consumer || it.synced))
+    };
+    unstopped.retain(|name, _| !running.in_recovery || (follows_primary && !is_taken(name)));
     for slot in &running.slots {
         let of_consumer = wants.of_consumers.get(&slot.name);
         match wants.slots.get(&slot.name) {
-            _ if slot.stops_consumer && is_succeeded && drops => {
+            _ if slot.stops_consumer
+                && follows_primary
+                && drops
+                && !cluster.status.stopped_slots.contains_key(&slot.name) =>
+            {
                 target.changes.push(SlotChange::Drop {
                     name: slot.name.clone(),
-                    cause: "it stopped a consumer, and another member is now the primary",
+                    cause: "its consumer is no longer stopped on the primary",
                 });
             }
             _ if slot.stops_consumer || unstopped.contains_key(&slot.name) => {}

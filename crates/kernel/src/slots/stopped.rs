@@ -2,7 +2,8 @@
 //!
 //! The `status` key lists its slot with the timeline of the last primary that has stopped it. On that
 //! timeline, a missing placeholder means that an operator has dealt with the consumer. On any other,
-//! it means that the consumer has yet to be stopped.
+//! it means that the consumer has yet to be stopped. The standbys have a placeholder too, so that the
+//! consumer can neither read nor create its slot just after a promotion.
 
 use crate::View;
 use alloc::collections::BTreeMap;
@@ -77,6 +78,35 @@ mod tests {
             outcome(2, Some(slot(true))),
             (false, Some(Some(Timeline(3))))
         );
+    }
+
+    #[test]
+    fn a_standby_replaces_its_copy_by_a_placeholder_while_the_slot_is_listed() {
+        let changes = |is_listed: bool, slot| {
+            let (view, now) = replica()
+                .with_server(|it| it.slots = vec![slot])
+                .with_cluster(|it| {
+                    (it.status_is_leaders, it.status.published_by) =
+                        (true, Some(("b".into(), Timeline(1))));
+                    it.status
+                        .stopped_slots
+                        .extend(is_listed.then(|| ("feed".to_owned(), Some(Timeline(1)))));
+                })
+                .build();
+            let (cluster, running) = (view.cluster.get().unwrap(), view.running().unwrap());
+            let mut changes = plan(&view, cluster, running, now.mono).unwrap().changes;
+            changes.retain(|it| it.slot() == "feed");
+            changes
+        };
+        assert!(matches!(
+            changes(true, slot(false))[..],
+            [SlotChange::StopConsumer { .. }]
+        ));
+        assert_eq!(changes(true, slot(true)), []);
+        assert!(matches!(
+            changes(false, slot(true))[..],
+            [SlotChange::Drop { .. }]
+        ));
     }
 
     #[test]

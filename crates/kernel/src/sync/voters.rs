@@ -14,8 +14,8 @@ use pgherd_types::{Cluster, CrossSite, MemberName, Settings, SyncName};
 /// The standbys that become voters. `standbys` is ordered best first.
 ///
 /// Remote sites take turns, and the primary's site comes last, because a voter there fails together
-/// with the primary. A voter that delays commits yields to a spare that would not. Among equals the
-/// current voters stay.
+/// with the primary. A voter that delays commits yields to a spare that would not, unless that would
+/// move it to the primary's site. Among equals the current voters stay.
 pub(super) fn limited<T>(
     view: &SyncView,
     mut standbys: Vec<T>,
@@ -25,14 +25,18 @@ pub(super) fn limited<T>(
         return standbys;
     };
     let member = |standby: &T| view.members.get(name(standby));
-    let class =
-        |standby: &T| member(standby).map(|it| (!it.is_requested, it.is_slow, it.delays_replay));
+    let class = |standby: &T| member(standby).map(|it| (!it.is_requested, it.delays_replay));
+    let is_slow = |standby: &T| member(standby).is_some_and(|it| it.is_slow && !it.is_requested);
     standbys.sort_by_key(|standby| {
         let priority = member(standby).map(|member| member.sync_priority);
         let (name, key) = (name(standby), view.key.active());
         let is_named = (view.names.as_ref()).is_some_and(|names| names.names.contains(name));
         let is_in_key = key.is_some_and(|key| key.standbys.contains(name));
-        (class(standby), Reverse((priority, is_named, is_in_key)))
+        (
+            class(standby),
+            is_slow(standby),
+            Reverse((priority, is_named, is_in_key)),
+        )
     });
     let mut turns: BTreeMap<Option<&str>, usize> = BTreeMap::new();
     let place = |standby: T| {
@@ -40,12 +44,23 @@ pub(super) fn limited<T>(
         let turn = turns.entry(site).or_default();
         *turn += 1;
         let is_local = site.is_some() && site == view.site.as_deref();
-        ((class(&standby), is_local, *turn), standby)
+        (
+            (class(&standby), is_local, is_slow(&standby), *turn),
+            standby,
+        )
     };
     let mut placed: Vec<_> = standbys.into_iter().map(place).collect();
     placed.sort_by_key(|(place, _)| *place);
-    let voters = placed.into_iter().take(limit);
-    voters.map(|(_, standby)| standby).collect()
+    let mut voters = Vec::from_iter(placed.into_iter().take(limit).map(|(_, standby)| standby));
+    // A slow voter that stayed would have to catch up before a spare could join it.
+    if voters
+        .iter()
+        .take(view.settings.wanted())
+        .all(|it| !is_slow(it))
+    {
+        voters.retain(|it| !is_slow(it));
+    }
+    voters
 }
 
 /// Does the pending switchover request name this member, or else its site?

@@ -40,7 +40,10 @@ pub struct ConsumerCheck {
 enum Role {
     Primary(Primary),
     /// A primary that was never promoted counts as one too.
-    Standby,
+    Standby {
+        /// Another server is the primary, so the kept changes are no longer safe to decode.
+        is_streaming: bool,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,7 +75,10 @@ impl ConsumerCheck {
             let (sender, receiver) = watch::channel(None);
             (tokio::spawn(run(server.clone(), receiver)), sender)
         });
-        let role = (state.running()).map(|it| Primary::of(it).map_or(Role::Standby, Role::Primary));
+        let role = state.running().map(|it| {
+            let is_streaming = it.streaming;
+            Primary::of(it).map_or(Role::Standby { is_streaming }, Role::Primary)
+        });
         sender.send_if_modified(|known| std::mem::replace(known, role.clone()) != role);
     }
 }
@@ -176,8 +182,9 @@ async fn check(
     let Some(role) = role else {
         return Ok(is_pending);
     };
-    let awaited = (stored.unchecked.iter()).filter(|_| role != Role::Standby);
-    let needed = BTreeSet::from_iter(awaited.chain(reports.keys()).map(|it| copy_of(it)));
+    let awaited = (stored.unchecked.iter()).filter(|_| matches!(role, Role::Primary(_)));
+    let reported = (reports.keys()).filter(|_| role != Role::Standby { is_streaming: true });
+    let needed = BTreeSet::from_iter(awaited.chain(reported).map(|it| copy_of(it)));
     for copy in stored.copies.difference(&needed) {
         let dropped = consumer_stop::drop_copy(server, copy).await;
         dropped.tried(|| format!("drop the slot {copy}"))?;

@@ -5,6 +5,7 @@
 
 use crate::conditions::CONSUMER_AHEAD;
 use crate::process::error::Outcome;
+use crate::server::control_data::has_signal_file;
 use crate::server::reported_consumers::report_dir;
 use crate::server::state_dir::make_parents;
 use crate::server::{Postgres, files};
@@ -134,6 +135,9 @@ pub(super) fn publish(server: &Postgres, reports: &Reports, stored: &Stored) {
         };
         Finding::new(&CONSUMER_AHEAD, slot, error)
     };
-    let found = Vec::from_iter(reports.iter().map(finding));
+    // The primary reports a stopped consumer, and has the remedy.
+    let is_standby = has_signal_file(&server.options.data_dir);
+    let own = (reports.iter()).filter(|(slot, _)| !is_standby || !stored.stopped.contains(*slot));
+    let found = Vec::from_iter(own.map(finding));
     (server.conditions).replace(&|known| *known.kind == CONSUMER_AHEAD, &found);
 }

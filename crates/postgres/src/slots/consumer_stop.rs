@@ -69,8 +69,8 @@ pub(super) async fn stop(server: &Postgres, slot: &str) -> Result<(), SqlError> 
     for _ in 0..RELEASE_ATTEMPTS {
         if kept_changes::stop(&session, slot).await? {
             log::warn!(
-                "stopped the consumer of the logical slot {slot}, by replacing the slot with a \
-                 physical one; manage_synchronized_standby_slots: false disables this"
+                "stopped the consumer of the logical slot {slot}, by giving its name to a physical \
+                 one; manage_synchronized_standby_slots: false disables this"
             );
             return Ok(());
         }
