@@ -35,7 +35,14 @@ OPTIONS = "autovacuum_analyze_threshold = 1000000, autovacuum_vacuum_threshold =
 ANALYZED = "SELECT relname FROM pg_stat_user_tables WHERE last_analyze IS NOT NULL AND relname <> 'ledger'"
 
 
+def end_first_checkpoint(primary) -> None:
+    """The analysis waits for it, and PostgreSQL spreads it over minutes."""
+    wait_until("the promotion", lambda: primary.scalar("SELECT NOT pg_is_in_recovery()"))
+    primary.query("CHECKPOINT")
+
+
 def wait_for_analysis(primary) -> None:
+    end_first_checkpoint(primary)
     wait_until("the analysis ends", lambda: "finished the analysis after the promotion" in primary.log_file.read_text(), 180)
 
 
@@ -55,6 +62,7 @@ def test_a_rolling_restart_names_what_it_loses_and_restores_the_counters(cluster
     assert "writes pause" in result.stderr, result
     assert "sequences: postgres.public.carts, postgres.public.tickets" in primary.log_file.read_text()
     assert cluster.assert_recovers() is standby
+    end_first_checkpoint(standby)
     wait_until("the dead rows are counted", lambda: standby.scalar("SELECT pg_stat_get_dead_tuples('orders'::regclass)") == 900)
     cluster.wait_for_problem(standby, "slot_left_behind", primary)
     wait_until("the tables are published", lambda: "carts" in cluster.key(f"members/{standby.name}"))
@@ -109,6 +117,7 @@ def test_the_analysis_yields_to_ddl_and_to_drop_database(cluster) -> None:
     primary.query(SLOW_TABLE, dbname="shop")
     cluster.cli("switchover", "--force").check_returncode()
     primary = cluster.assert_recovers()
+    end_first_checkpoint(primary)
     for database, statement in (("shop", "ALTER TABLE report ADD note text"), ("postgres", "DROP DATABASE shop")):
         wait_until("the table is being analyzed", lambda: primary.query("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))
         primary.query(statement, dbname=database, options="-c statement_timeout=30s")

@@ -118,6 +118,7 @@ class MixedCluster(Cluster):
         self.wait_settled(leader)
         assert timeline(leader) > old_timeline
         wait_until("an empty failover key", lambda: not self.json_key("failover"))
+        leader.query("CHECKPOINT")
         wait_until("the checkpoint after the promotion", lambda: "checkpoint_after_promote" not in self.member(leader))
         wait_until("the history entry", lambda: (history := self.json_key("history")) and history[-1][4:] == [leader.name])
         rows = json.loads(self.assert_same_output("history", "-f", "json"))

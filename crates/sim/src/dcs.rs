@@ -19,6 +19,7 @@ use std::time::Duration;
 
 /// The purpose of a call.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "few requests exist at a time")]
 pub enum Kind {
     /// Read the cluster.
     Read,

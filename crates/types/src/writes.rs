@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 /// A conditional write. "Requires the lock" means that the same transaction compares the lease of
 /// the `leader` key with this node's lease.
 #[derive(Clone, PartialEq, Debug)]
+#[expect(clippy::large_enum_variant, reason = "few writes exist at a time")]
 pub enum DcsWrite {
     /// Create `initialize` = `""` on this node's lease. This grants the right to bootstrap, which
     /// expires with the lease.

@@ -32,7 +32,8 @@ pub async fn end_hung_restores(server: Arc<Postgres>, mut lacks_stream: watch::R
                 continue;
             };
             let work = timer.get_or_insert_with(WorkTimer::start);
-            if !work.is_stalled(limit, || descendants(shell)) || !can_stream(&server).await {
+            let is_hung = work.is_stalled(limit, || descendants(shell));
+            if !is_hung || server.dynamic().settings.pause || !can_stream(&server).await {
                 continue;
             }
             log::warn!(

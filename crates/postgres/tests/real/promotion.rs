@@ -44,7 +44,7 @@ async fn the_marker_exists_from_the_request_until_the_promotion_ends() {
 /// PostgreSQL's own checkpoint is spread over minutes, and pg_rewind sees the old timeline until it
 /// completes. Only the `CHECKPOINT` command has the flag `wait`.
 #[tokio::test]
-async fn an_immediate_checkpoint_follows_the_promotion() {
+async fn the_checkpoint_after_a_promotion_is_hurried_only_for_a_rewind() {
     let dir = TestDir::new();
     let a = primary(&dir, "a1").await;
     let mut options = options("b1", dir.path());
@@ -56,13 +56,21 @@ async fn an_immediate_checkpoint_follows_the_promotion() {
     let result = promote(&b.server, Timeline(2), Lsn(0), false, &free()).await;
 
     assert_eq!(result, Ok(()));
-    eventually(PATIENCE, "the checkpoint starts", async || {
-        let log = std::fs::read_to_string(b.server.state_dir().log_path()).ok()?;
-        let is_requested =
-            |line: &str| line.contains("checkpoint starting:") && line.contains(" wait");
-        log.lines().any(is_requested).then_some(())
+    let log = || std::fs::read_to_string(b.server.state_dir().log_path()).unwrap();
+    let is_requested = |line: &str| line.contains("checkpoint starting:") && line.contains(" wait");
+    eventually(PATIENCE, "PostgreSQL's checkpoint starts", async || {
+        log().contains("checkpoint starting:").then_some(())
     })
     .await;
+    assert!(!log().lines().any(is_requested));
+
+    pgherd_postgres::checkpoint_for_rewind(b.server.clone()).await;
+
+    let timeline = b
+        .sql("SELECT timeline_id FROM pg_control_checkpoint()")
+        .await;
+    assert_eq!(timeline.unwrap(), ["2"]);
+    assert!(log().lines().any(is_requested));
 }
 
 /// Without a checkpoint, the deletion is only in the shared buffers, and the file shows no change.
