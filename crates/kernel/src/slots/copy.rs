@@ -332,7 +332,8 @@ fn missing(
 
 /// Desired logical slots that do not exist locally and that the leader has not published yet.
 fn unpublished(running: &RunningServer, wants: &WantedSlots) -> Vec<String> {
-    let here = |name: &String| running.slots.iter().any(|slot| slot.name == *name);
+    let slots = running.slots.iter().filter(|it| !it.stops_consumer);
+    let here = |name: &String| slots.clone().any(|it| it.name == *name);
     let unpublished = wants.slots.iter().filter(|(name, wanted)| {
         matches!(wanted.kind, SlotKind::Logical(_))
             && wanted.at.is_none()
