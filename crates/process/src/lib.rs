@@ -9,6 +9,7 @@ mod priority;
 pub mod proc_files;
 mod sockets;
 mod status;
+pub mod syscalls;
 pub mod task;
 mod work;
 

@@ -1,8 +1,8 @@
 //! An open watchdog device. Opening the device starts its timer. Only `disarm` stops the timer, and
 //! not every driver allows that.
 
-use crate::linux;
 use crate::options::{WatchdogDriver, WatchdogOptions};
+use pgherd_process::syscalls;
 use pgherd_types::{Error, Result, bail, err};
 use rustix::fs::{Access, Mode, OFlags, Stat, access, major, minor};
 use rustix::io::{Errno, write};
@@ -22,7 +22,7 @@ pub(crate) struct Device {
 
 #[derive(Debug)]
 enum Driver {
-    Linux(linux::Features),
+    Linux(syscalls::WatchdogFeatures),
     Testing(Result<(), Errno>),
 }
 
@@ -64,7 +64,7 @@ impl Device {
             WatchdogDriver::Simulated { nowayout, .. } => {
                 Driver::Testing(if nowayout { Err(Errno::BUSY) } else { Ok(()) })
             }
-            WatchdogDriver::Linux => match linux::features(&file) {
+            WatchdogDriver::Linux => match syscalls::watchdog_features(&file) {
                 Ok(features) => Driver::Linux(features),
                 Err(e) => {
                     // A file that rejects this ioctl has no timer that could keep running.
@@ -83,10 +83,10 @@ impl Device {
                 .map_err(|e| err!("could not set the timeout: {e}")),
             Driver::Linux(features) => {
                 if features.can_set_timeout {
-                    linux::set_timeout(&self.file, seconds)
+                    syscalls::set_watchdog_timeout(&self.file, seconds)
                         .map_err(|e| err!("could not set a timeout of {seconds} s: {e}"))?;
                 }
-                linux::timeout(&self.file)
+                syscalls::watchdog_timeout(&self.file)
                     .map_err(|e| err!("could not read the current timeout: {e}"))
             }
         }
@@ -99,10 +99,10 @@ impl Device {
     /// Stops and closes the device, or returns it if it cannot be stopped.
     pub fn disarm(self) -> Result<(), Unstoppable> {
         let (stopped, features) = match self.driver {
-            Driver::Linux(features) => (linux::stop(&self.file), features),
+            Driver::Linux(features) => (syscalls::stop_watchdog(&self.file), features),
             Driver::Testing(result) => (
                 result,
-                linux::Features {
+                syscalls::WatchdogFeatures {
                     can_set_timeout: true,
                     can_be_stopped: true,
                 },
@@ -133,7 +133,10 @@ impl Device {
 }
 
 /// Derives from the result of the stop ioctl why the device cannot be stopped, if so.
-fn unstoppable(stopped: Result<(), Errno>, features: linux::Features) -> Option<&'static str> {
+fn unstoppable(
+    stopped: Result<(), Errno>,
+    features: syscalls::WatchdogFeatures,
+) -> Option<&'static str> {
     match stopped {
         Ok(()) => None,
         // The driver would accept the magic close and ignore it.
@@ -187,7 +190,7 @@ mod tests {
 
     #[test]
     fn an_unstoppable_device_is_detected_from_the_ioctl_result() {
-        let knows = |can_be_stopped| linux::Features {
+        let knows = |can_be_stopped| syscalls::WatchdogFeatures {
             can_set_timeout: true,
             can_be_stopped,
         };

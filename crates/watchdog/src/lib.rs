@@ -16,16 +16,12 @@
 //! A device that a previous agent left armed is taken over or disarmed, so a healthy machine is not
 //! reset.
 //!
-//! The Linux interface needs system calls that have no safe wrapper. They are the only `unsafe`
-//! code in pgherd.
-//!
-//! Reading order: `options` (configuration), `span` (timeout calculation), `device` and `linux`
-//! (the device interface), `running` (an armed device), `held` (a device that cannot be disarmed),
-//! `watchdog` (the state machine).
+//! Reading order: `options` (configuration), `span` (timeout calculation), `device` (the device
+//! interface), `running` (an armed device), `held` (a device that cannot be disarmed), `watchdog`
+//! (the state machine).
 
 mod device;
 mod held;
-mod linux;
 mod options;
 mod running;
 mod span;

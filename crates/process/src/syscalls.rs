@@ -30,16 +30,16 @@ const CAN_SET_TIMEOUT: u32 = 0x80;
 const CAN_BE_STOPPED: u32 = 0x100;
 
 #[derive(Copy, Clone, Debug)]
-pub(crate) struct Features {
+pub struct WatchdogFeatures {
     pub can_set_timeout: bool,
     /// The driver supports magic close.
     pub can_be_stopped: bool,
 }
 
-pub(crate) fn features(device: &OwnedFd) -> Result<Features, Errno> {
+pub fn watchdog_features(device: &OwnedFd) -> Result<WatchdogFeatures, Errno> {
     // SAFETY: WDIOC_GETSUPPORT writes one `struct watchdog_info`; see the module
     let info = unsafe { ioctl(device, Getter::<GET_SUPPORT, Info>::new()) }?;
-    Ok(Features {
+    Ok(WatchdogFeatures {
         can_set_timeout: info.options & CAN_SET_TIMEOUT != 0,
         can_be_stopped: info.options & CAN_BE_STOPPED != 0,
     })
@@ -47,19 +47,19 @@ pub(crate) fn features(device: &OwnedFd) -> Result<Features, Errno> {
 
 /// Stops the timer. `BUSY` means that the driver was loaded with `nowayout`. Other errors mean that
 /// the driver supports only magic close.
-pub(crate) fn stop(device: &OwnedFd) -> Result<(), Errno> {
+pub fn stop_watchdog(device: &OwnedFd) -> Result<(), Errno> {
     let mut options = STOP;
     // SAFETY: WDIOC_SETOPTIONS reads one `int`; see the module
     unsafe { ioctl(device, Updater::<SET_OPTIONS, i32>::new(&mut options)) }
 }
 
-pub(crate) fn set_timeout(device: &OwnedFd, seconds: u64) -> Result<(), Errno> {
+pub fn set_watchdog_timeout(device: &OwnedFd, seconds: u64) -> Result<(), Errno> {
     let mut seconds = i32::try_from(seconds).map_err(|_| Errno::INVAL)?;
     // SAFETY: WDIOC_SETTIMEOUT reads and writes one `int`; see the module
     unsafe { ioctl(device, Updater::<SET_TIMEOUT, i32>::new(&mut seconds)) }
 }
 
-pub(crate) fn timeout(device: &OwnedFd) -> Result<u64, Errno> {
+pub fn watchdog_timeout(device: &OwnedFd) -> Result<u64, Errno> {
     // SAFETY: WDIOC_GETTIMEOUT writes one `int`; see the module
     let seconds = unsafe { ioctl(device, Getter::<GET_TIMEOUT, i32>::new()) }?;
     u64::try_from(seconds).map_err(|_| Errno::INVAL)
@@ -87,9 +87,9 @@ mod tests {
             .open("/dev/null")
             .unwrap()
             .into();
-        assert_eq!(features(&file).err(), Some(Errno::NOTTY));
-        assert_eq!(stop(&file), Err(Errno::NOTTY));
-        assert_eq!(set_timeout(&file, 5), Err(Errno::NOTTY));
-        assert_eq!(timeout(&file), Err(Errno::NOTTY));
+        assert_eq!(watchdog_features(&file).err(), Some(Errno::NOTTY));
+        assert_eq!(stop_watchdog(&file), Err(Errno::NOTTY));
+        assert_eq!(set_watchdog_timeout(&file, 5), Err(Errno::NOTTY));
+        assert_eq!(watchdog_timeout(&file), Err(Errno::NOTTY));
     }
 }
