@@ -240,6 +240,9 @@ async fn with_the_placeholder_commits_wait_until_the_names_change_and_forced_wal
     for kind in [SyncKind::First, SyncKind::Any] {
         assert_applied(&it, SyncApply::Names(StandbyNames::blocked(kind))).await;
         let blocked = client(&it, "INSERT INTO t VALUES (1)");
+        // PostgreSQL reads the start of a statement before its wait event, so the first observation
+        // of a wait can lack that start.
+        commits_wait(&it, 1).await;
         let waiting = commits_wait(&it, 1).await;
         assert!(
             waiting
