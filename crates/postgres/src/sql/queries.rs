@@ -41,7 +41,7 @@ SELECT pg_is_in_recovery() AS in_recovery,
   {slots} AS slots,
   (SELECT json_agg(w) FROM (SELECT pid, backend_type, wait_event FROM pg_stat_get_activity(NULL) WHERE wait_event_type = 'IO'
      AND wait_event ~* '^(WAL|DataFile|ControlFile|SLRU).*(Write|Sync|Flush|Extend)' ORDER BY pid LIMIT 20) AS w) AS writes,
-  (SELECT count(*) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'client backend') AS connections,
+  a.connections,
   current_setting('max_connections') AS max_connections,
   current_setting('superuser_reserved_connections')::int
     + COALESCE(current_setting('reserved_connections', true)::int, 0) AS reserved_connections,
@@ -62,6 +62,7 @@ SELECT pg_is_in_recovery() AS in_recovery,
   CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END AS flushed
 FROM pg_stat_get_wal_receiver() AS r,
   (SELECT bool_or(wait_event = 'SyncRep') AS waits_for_standby,
+     count(*) FILTER (WHERE backend_type = 'client backend') AS connections,
      bool_or(backend_type = 'client backend' AND wait_event ~* '^WAL(Write|Sync)') AS awaits_disk,
      max(pid || ' ' || COALESCE(wait_event, '')) FILTER (WHERE backend_type = 'checkpointer') AS checkpointer
    FROM pg_stat_get_activity(NULL)) AS a";
