@@ -15,7 +15,7 @@
 use crate::config_files::check_link;
 use crate::process::error::Outcome;
 use crate::server::{Postgres, files};
-use pgherd_postmaster::title;
+use pgherd_postmaster::{find_postmaster, startup_process, title};
 use pgherd_process::{PidFd, age, descendants};
 use pgherd_state_file::names;
 use rustix::process::Signal;
@@ -145,7 +145,12 @@ impl<'a> HangingCommand<'a> {
 }
 
 /// The script's process, if it has run for [`RESTORE_COMMAND_TIMEOUT`].
-pub(crate) fn long_running(startup_process: i32) -> Option<i32> {
+pub(crate) fn hung_command(server: &Postgres) -> Option<i32> {
+    let postmaster = find_postmaster(&server.options.data_dir)?;
+    long_running(startup_process(&postmaster)?)
+}
+
+fn long_running(startup_process: i32) -> Option<i32> {
     let runs_command = |pid: &i32| title(*pid).is_some_and(|title| title.contains(SHELL));
     let shell = descendants(startup_process)
         .into_iter()

@@ -3,12 +3,11 @@
 //! The upstream may turn out to lack the WAL, and the archive may only be slow. Each further command
 //! therefore gets twice as long, until the standby streams.
 
-use crate::config_files::restore_command::{self, RESTORE_COMMAND_TIMEOUT};
+use crate::config_files::restore_command::{self, RESTORE_COMMAND_TIMEOUT, hung_command};
 use crate::observe::without_login;
 use crate::process::error::Outcome;
 use crate::server::{Postgres, files};
 use crate::sql::replication;
-use pgherd_postmaster::{find_postmaster, startup_process};
 use pgherd_process::task::spawn_blocking;
 use pgherd_process::{WorkTimer, descendants};
 use pgherd_state_file::names;
@@ -27,7 +26,7 @@ pub async fn end_hung_restores(server: Arc<Postgres>, mut lacks_stream: watch::R
         let (mut limit, mut timer) = (RESTORE_COMMAND_TIMEOUT, None);
         while *lacks_stream.borrow() && lacks_stream.has_changed().is_ok() {
             sleep(CHECK_INTERVAL).await;
-            let Some(shell) = blocking(&server, running_command).await.flatten() else {
+            let Some(shell) = blocking(&server, hung_command).await.flatten() else {
                 timer = None;
                 continue;
             };
@@ -53,11 +52,6 @@ pub async fn end_hung_restores(server: Arc<Postgres>, mut lacks_stream: watch::R
     }
 }
 
-fn running_command(server: &Postgres) -> Option<i32> {
-    let startup = startup_process(&find_postmaster(&server.options.data_dir)?)?;
-    restore_command::long_running(startup)
-}
-
 async fn can_stream(server: &Arc<Postgres>) -> bool {
     match blocking(server, without_login::upstream).await.flatten() {
         Some((host, port)) => replication::reach(server, &host, port).await.is_ok(),
@@ -67,7 +61,7 @@ async fn can_stream(server: &Arc<Postgres>) -> bool {
 
 fn terminate(server: &Postgres) -> Outcome<()> {
     restore_command::ignore_archive(server)?;
-    if let Some(shell) = running_command(server) {
+    if let Some(shell) = hung_command(server) {
         restore_command::terminate(shell);
     }
     Ok(())

@@ -58,6 +58,11 @@ pub async fn promote(
     control: &OperationControl,
 ) -> Outcome<()> {
     let options = &server.options;
+    // After a hung command the archive is ignored for some seconds, but it may have more WAL. A
+    // command that is being terminated still needs the mark.
+    if restore_command::hung_command(server).is_none() {
+        restore_command::allow_archive(server)?;
+    }
     leave_unreplayed_timelines(server, control).await?;
     if server.own_standby_names(true).is_none() {
         // The value from an earlier term must not return with the role.

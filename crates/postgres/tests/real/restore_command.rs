@@ -6,6 +6,7 @@ use crate::wal::{
     pause_at, segment_name, segment_path, zero_from,
 };
 use pgherd_postgres::{promote, start_replica, stop_fast};
+use pgherd_state_file::names::ARCHIVE_GIVEN_UP;
 use pgherd_testkit::postgres::{TestDir, TestPostgres};
 use pgherd_types::{Lsn, Timeline};
 use std::fs;
@@ -132,6 +133,20 @@ async fn the_archive_is_used_if_it_holds_more_wal() {
     assert!(running(&scene.standby).await.in_recovery);
     assert_eq!(scene.promote_and_count().await, "102");
     assert!(!scene.log().contains(REJECTED), "{}", scene.log());
+}
+
+#[tokio::test]
+async fn a_promotion_reads_the_archive_right_after_a_hung_command_was_terminated() {
+    let scene = Lagging::new(false).await;
+    let server = &scene.standby.server;
+    stop_fast(server, &free()).await.unwrap();
+    commit(&scene.primary, "INSERT INTO t VALUES (101)").await;
+    scene.primary.server.kill_all().unwrap();
+    start_replica(server, None, &free()).unwrap();
+    await_replayed(&scene.standby, scene.end).await;
+    fs::write(server.state_dir().path().join(ARCHIVE_GIVEN_UP), "").unwrap();
+    copy(&segment_path(&scene.primary, scene.end), &scene.archived);
+    assert_eq!(scene.promote_and_count().await, "101");
 }
 
 #[tokio::test]
