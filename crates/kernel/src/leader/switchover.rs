@@ -195,9 +195,14 @@ pub fn requested(
                 && !accepts_lag
                 && flag::postpones_switchover(view, cluster, &able) =>
         {
-            Some(Verdict::hold_until(
-                Reason::AwaitingRestartpoint,
-                at + PROBE_INTERVAL,
+            let reason = Reason::AwaitingRestartpoint;
+            Some(probe_again(
+                view,
+                cluster,
+                wanted,
+                PROBE_INTERVAL,
+                reason,
+                at,
             ))
         }
         CandidateSearch::Able(_) => {

@@ -706,7 +706,9 @@ impl Reason {
                  {leader} until this standby has caught up"
             ),
             Self::UpstreamUnreachable { upstream, leader } => {
-                err!("could not stream from {upstream}; replicating from {leader} for some minutes")
+                err!(
+                    "could not stream from {upstream}; using {leader} as the upstream for some minutes"
+                )
             }
             Self::RestartingReplaced => {
                 err!("restarting PostgreSQL, which cannot stream since its binaries were replaced")
