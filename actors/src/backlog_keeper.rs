@@ -24,14 +24,10 @@ pub fn start(server: &Arc<Postgres>, status: &Arc<ArcSwap<NodeStatus>>) {
 
 async fn protect(server: Arc<Postgres>, status: Arc<ArcSwap<NodeStatus>>) {
     loop {
-        if follows_leader(&status.load()) {
-            let server = server.clone();
-            let result = on_thread(move |_| protect_backlog(&server)).await;
-            let hint = "repair the archive, and take a new base backup in case it has a gap";
-            WAL_NOT_ARCHIVED.set_for("protect", result.err().map(|e| e.with_hint(hint)));
-        } else {
-            WAL_NOT_ARCHIVED.clear_for("protect");
-        }
+        let (server, follows_leader) = (server.clone(), follows_leader(&status.load()));
+        let work = on_thread(move |control| protect_backlog(&server, follows_leader, control));
+        let hint = "repair the archive, and take a new base backup in case it has a gap";
+        WAL_NOT_ARCHIVED.set_for("protect", work.await.err().map(|e| e.with_hint(hint)));
         sleep(INTERVAL).await;
     }
 }

@@ -21,8 +21,8 @@ impl BackupKeeper {
             it.restore()
                 .is_some_and(|it| it.phase == RestorePhase::Done)
         });
-        let work = on_thread(move |_| {
-            let protected = protect_backlog(&server);
+        let work = on_thread(move |control| {
+            let protected = protect_backlog(&server, true, control);
             if is_finished {
                 discard_kept_data(&server)
             } else {

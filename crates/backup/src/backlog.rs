@@ -52,9 +52,17 @@ fn owner(server: &Postgres) -> Outcome<Owner> {
 }
 
 /// Preserves the waiting segments of a former primary, or limits those of a primary. This does not
-/// access the repository, which may hang.
-pub fn protect(server: &Postgres) -> Outcome<()> {
-    if archive_status::ready(&server.options.data_dir).is_empty() {
+/// access the repository, which may hang. Without `includes_waiting`, only the files that a start has
+/// held are saved.
+pub fn protect(
+    server: &Postgres,
+    includes_waiting: bool,
+    control: &OperationControl,
+) -> Outcome<()> {
+    if unarchived_wal::has_held(server) && owner(server)? != Owner::Operation {
+        unarchived_wal::save_held(server, control)?;
+    }
+    if !includes_waiting || archive_status::ready(&server.options.data_dir).is_empty() {
         return Ok(());
     }
     if owner(server)? == Owner::Primary {
@@ -95,7 +103,7 @@ fn enforce_limit(server: &Postgres) -> Outcome<()> {
     );
     unarchived_wal::stop_background_archiver(server);
     names.iter().try_for_each(|name| {
-        remove_entry(&unarchived_wal::dir(server).join(name))?;
+        unarchived_wal::forget(server, name)?;
         archive_status::mark_done(dir, name)
     })
 }
@@ -181,7 +189,7 @@ fn archive_file(server: &Postgres, name: &str, push: Push<'_>) -> Outcome<()> {
     );
     let is_ready = files::exists(&archive_status::path(dir, name, "ready"))?;
     let file = match owner(server)? {
-        Owner::Primary if is_ready => return remove_entry(&saved),
+        Owner::Primary if is_ready => return unarchived_wal::forget(server, name),
         // Until a restore has ended that timeline, a promotion may archive a file of this name.
         _ if name.ends_with(".partial")
             && timeline_files::newest_real(dir) <= timeline_in(name) =>
@@ -196,7 +204,7 @@ fn archive_file(server: &Postgres, name: &str, push: Push<'_>) -> Outcome<()> {
         push(&file, name)?;
     }
     archive_status::mark_done(dir, name)?;
-    remove_entry(&saved)
+    unarchived_wal::forget(server, name)
 }
 
 /// A server that has become the primary again reuses a linked segment after archiving it.

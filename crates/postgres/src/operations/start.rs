@@ -149,7 +149,9 @@ fn start_own_replica(
     config_files::signal_standby(server, upstream.is_some())?;
     config_files::write(server, Recovery::Standby(upstream))?;
     // The first restartpoint would remove the WAL that a former primary has not archived.
-    if !unarchived_wal::waiting(server).is_empty() {
+    if !unarchived_wal::waiting(server).is_empty()
+        && !unarchived_wal::hold_waiting(server).unwrap_or(false)
+    {
         match upstream {
             Some(_) => _ = unarchived_wal::save_waiting(server, control)?,
             None => unarchived_wal::try_to_save_waiting(server, control)?,

@@ -4,6 +4,9 @@
 //! A standby, a rewind, a clone and a restore all remove that WAL. It is therefore linked into the
 //! state directory, or copied if that is on another volume. A link needs no time and no space, but
 //! nothing may overwrite the file: the standby recycles no WAL meanwhile (`config_files.rs`).
+//!
+//! A start does not wait for a copy. It holds the files by links in a subdirectory of `pg_wal`, from
+//! which they are copied while the server runs.
 
 use crate::data_dir::free_space::reserve_bytes;
 use crate::data_dir::moving::{copy_file, flush_parent};
@@ -12,8 +15,9 @@ use crate::data_dir::wal::segment_copies::holds_more_wal;
 use crate::data_dir::wal::wal_files::WalFiles;
 use crate::operations::{ready_wal, shell};
 use crate::process::control::OperationControl;
-use crate::process::error::{Outcome, Tried};
+use crate::process::error::{OperationError, Outcome, Tried};
 use crate::repository::path_argument;
+use crate::server::entries::HELD_WAL;
 use crate::server::state_dir::make_parents;
 use crate::server::{Postgres, archive_status, files};
 use crate::settings::backup::UNARCHIVED;
@@ -31,6 +35,10 @@ static SAVING: Mutex<()> = Mutex::new(());
 
 pub fn dir(server: &Postgres) -> PathBuf {
     server.options.backup_dir().join(UNARCHIVED)
+}
+
+fn held_dir(server: &Postgres) -> PathBuf {
+    server.options.data_dir.join("pg_wal").join(HELD_WAL)
 }
 
 /// Whether the archiving of the section `backup` is in effect.
@@ -89,9 +97,65 @@ pub fn save_ready(server: &Postgres, name: &str) -> Outcome<()> {
     let data_dir = &server.options.data_dir;
     save(server, &data_dir.join("pg_wal").join(name), name)?;
     match files::exists(&archive_status::path(data_dir, name, "done"))? {
-        true => remove_entry(&dir(server).join(name)),
+        true => forget(server, name),
         false => Ok(()),
     }
+}
+
+/// Removes a preserved file. [`save_held`] relies on the order.
+pub fn forget(server: &Postgres, name: &str) -> Outcome<()> {
+    remove_entry(&held_dir(server).join(name))?;
+    remove_entry(&dir(server).join(name))
+}
+
+/// Links the waiting files into a directory on their own volume, if they would have to be copied and
+/// would fit. Returns whether it has.
+pub fn hold_waiting(server: &Postgres) -> Outcome<bool> {
+    let (wal, saved) = (server.options.data_dir.join("pg_wal"), dir(server));
+    let (held, mut names) = (held_dir(server), waiting(server));
+    names.retain(|name| !saved.join(name).exists());
+    let Some(first) = names.first() else {
+        return Ok(false);
+    };
+    make_parents(&saved.join(first), server.options.run_as)?;
+    let size = |name: &String| wal.join(name).metadata().map_or(0, |it| it.len());
+    let needed = reserve_bytes(&saved) + names.iter().map(size).sum::<u64>();
+    let device = |path: &Path| Ok::<_, OperationError>(files::metadata(path)?.map(|it| it.dev()));
+    if device(&wal)? == device(&saved)?
+        || !(server.options.free_bytes)(&saved).is_ok_and(|free| free >= needed)
+    {
+        return Ok(false);
+    }
+    stop_background_archiver(server);
+    make_parents(&held.join(first), server.options.run_as)?;
+    for name in &names {
+        let link = held.join(name);
+        if !files::exists(&link)? && fs::hard_link(wal.join(name), &link).is_err() {
+            return Ok(false);
+        }
+    }
+    flush_parent(&held.join(first))?;
+    flush_parent(&held).map(|()| true)
+}
+
+pub fn has_held(server: &Postgres) -> bool {
+    held_dir(server).exists()
+}
+
+/// Moves the files of [`hold_waiting`] into the state directory.
+pub fn save_held(server: &Postgres, control: &OperationControl) -> Outcome<()> {
+    for file in files::entries(&held_dir(server))? {
+        control.check_cancelled()?;
+        let (path, name) = (file.path(), file.file_name().to_string_lossy().into_owned());
+        let saved = save(server, &path, &name);
+        match files::exists(&path)? {
+            true => saved.and_then(|()| remove_entry(&path))?,
+            // The file has been archived meanwhile.
+            false => forget(server, &name)?,
+        }
+    }
+    let _ = fs::remove_dir(held_dir(server));
+    Ok(())
 }
 
 /// Called before the data directory of a stopped server is changed, or started as a standby. Returns
@@ -99,21 +163,24 @@ pub fn save_ready(server: &Postgres, name: &str) -> Outcome<()> {
 /// files, or finds that the agent has archived them.
 pub fn save_waiting(server: &Postgres, control: &OperationControl) -> Outcome<bool> {
     stop_background_archiver(server);
-    for name in waiting(server) {
-        control.check_cancelled()?;
-        match save_ready(server, &name) {
-            Ok(()) => {}
-            Err(cause) if server.dynamic().discard_unsaved_wal => {
-                log::warn!("{cause}");
-                return Ok(false);
-            }
-            Err(cause) => bail!(
-                "{cause}, so the archive could get a gap",
-                hint = "repair the archive, free disk space, or accept the gap with pgherd edit-config -s discard_unsaved_wal=true"
-            ),
-        }
+    let saved = save_held(server, control).and_then(|()| {
+        waiting(server).iter().try_for_each(|name| {
+            control.check_cancelled()?;
+            save_ready(server, name)
+        })
+    });
+    let Err(cause) = saved else {
+        return Ok(is_responsible(server));
+    };
+    control.check_cancelled()?;
+    if !server.dynamic().discard_unsaved_wal {
+        bail!(
+            "{cause}, so the archive could get a gap",
+            hint = "repair the archive, free disk space, or accept the gap with pgherd edit-config -s discard_unsaved_wal=true"
+        );
     }
-    Ok(is_responsible(server))
+    log::warn!("{cause}");
+    Ok(false)
 }
 
 /// Like [`save_waiting`], for a step that the cluster needs in order to get a primary. Only a
@@ -130,7 +197,7 @@ pub fn try_to_save_waiting(server: &Postgres, control: &OperationControl) -> Out
 /// files itself.
 pub fn return_waiting(server: &Postgres) {
     for name in waiting(server) {
-        let _ = remove_entry(&dir(server).join(name));
+        let _ = forget(server, &name);
     }
 }
 
@@ -138,6 +205,7 @@ pub fn return_waiting(server: &Postgres) {
 /// user's command may refuse a file that it already has, which would block one of the archivers. The
 /// data directory is complete by now, so a failure is only logged.
 pub fn leave_copied_to_source(server: &Postgres) {
+    let _ = remove_entry(&held_dir(server));
     if server.options.backup.is_none()
         && is_responsible(server)
         && let Err(error) = mark_copied(server)

@@ -8,6 +8,8 @@ use std::path::Path;
 /// The files of `slots/marks.rs`.
 pub(crate) const UNCHECKED_MARK: &str = "pgherd_unchecked";
 pub(crate) const AHEAD_MARK: &str = "pgherd_ahead";
+/// A directory in `pg_wal`; see `operations/unarchived_wal.rs`.
+pub(crate) const HELD_WAL: &str = "pgherd_unarchived";
 
 /// PostgreSQL manual, "Database File Layout".
 const DATA: [&str; 18] = [
@@ -132,6 +134,7 @@ pub(crate) fn is_server_file(path: &Path) -> bool {
         ["pg_tblspc", link] => is_number(link),
         ["global", name] => is_database_file(name),
         ["pg_wal", name, ..] if WAL_CACHES.contains(name) || is_staged(name) => true,
+        ["pg_wal", HELD_WAL, name] => is_wal(name.as_ref()),
         ["pg_wal", "archive_status", name] => {
             stem(name, &["ready", "done"]).is_some_and(|it| is_wal(it.as_ref()))
         }

@@ -5,7 +5,7 @@ use pgherd_postgres::operations::ready_wal::PrimaryCommand;
 use pgherd_postgres::operations::unarchived_wal;
 use pgherd_postgres::server::archive_status;
 use pgherd_postgres::{
-    OperationControl, OperationError, PostgresOptions, start_primary, start_replica,
+    OperationControl, OperationError, PostgresOptions, start_primary, start_replica, stop_fast,
 };
 use pgherd_testkit::postgres::{
     TestDir, TestPostgres, options, replace_program, run_as, server_programs,
@@ -36,7 +36,7 @@ async fn crashed_primary(mut options: PostgresOptions) -> (TestPostgres, Vec<Str
 }
 
 #[tokio::test]
-async fn a_start_can_be_cancelled_while_wal_is_copied_to_another_volume() {
+async fn saving_wal_on_another_volume_can_be_cancelled() {
     static CONTROL: LazyLock<OperationControl> = LazyLock::new(free);
     let dir = TestDir::new();
     let other_volume = dir.on_another_file_system();
@@ -56,12 +56,39 @@ async fn a_start_can_be_cancelled_while_wal_is_copied_to_another_volume() {
         saved.count()
     };
 
-    let started = start_replica(&former.server, None, &CONTROL);
-    assert_eq!((started, saved()), (Err(OperationError::Cancelled), 1));
-    former.server.require_stopped().unwrap();
+    let result = unarchived_wal::save_waiting(&former.server, &CONTROL);
+    assert_eq!((result, saved()), (Err(OperationError::Cancelled), 1));
 
-    start_replica(&former.server, None, &free()).unwrap();
+    unarchived_wal::save_waiting(&former.server, &free()).unwrap();
     assert_eq!(saved(), waiting.len());
+}
+
+#[tokio::test]
+async fn a_start_does_not_wait_until_wal_is_copied_to_another_volume() {
+    let dir = TestDir::new();
+    let other_volume = dir.on_another_file_system();
+    let mut options = options("a1", dir.path());
+    options.state_dir = Some(other_volume.path().join("state"));
+    options.free_bytes = |_| Ok(u64::MAX);
+    let (former, waiting) = crashed_primary(options).await;
+    let (server, saved) = (&former.server, unarchived_wal::dir(&former.server));
+    let oldest = server.options().data_dir.join("pg_wal").join(&waiting[0]);
+    let content = fs::read(&oldest).unwrap();
+
+    start_replica(server, None, &free()).unwrap();
+    assert!(!waiting.iter().any(|name| saved.join(name).exists()));
+
+    // As a restartpoint does, while the agent archives another file.
+    stop_fast(server, &free()).await.unwrap();
+    let status = archive_status::path(&server.options().data_dir, &waiting[0], "ready");
+    let _ = [oldest, status].map(fs::remove_file);
+    archive_status::mark_done(&server.options().data_dir, &waiting[1]).unwrap();
+    unarchived_wal::forget(server, &waiting[1]).unwrap();
+
+    unarchived_wal::save_waiting(server, &free()).unwrap();
+    assert!(fs::read(saved.join(&waiting[0])).unwrap() == content);
+    assert!(!saved.join(&waiting[1]).exists() && saved.join(&waiting[2]).exists());
+    assert!(!unarchived_wal::has_held(server));
 }
 
 #[tokio::test]
