@@ -1,4 +1,4 @@
-"""Before PostgreSQL 17, a standby must restart to install a logical slot."""
+"""A standby must restart to install a logical slot that PostgreSQL does not synchronize."""
 
 import pytest
 
@@ -28,3 +28,39 @@ def test_a_slot_that_cannot_be_copied_does_not_release_the_synchronous_standby(c
     wait_until("the copy fails", lambda: "could not copy any slot" in standby.log_file.read_text())
     cluster.assert_recovers()
     cluster.assert_commits_waited()
+
+
+@pytest.mark.parametrize("cluster", [pytest.param(("quorum", 18), id="quorum_pg18")], indirect=True)
+def test_a_permanent_slot_without_a_consumer_does_not_block_a_switchover(cluster) -> None:
+    first = cluster.bootstrap(loop_wait=2, postgresql={"parameters": {"wal_level": "logical"}})
+    cluster.run("edit-config", "--force", "--set", "slots.idle={type: logical, database: postgres, plugin: test_decoding}")
+
+    def is_safe(node) -> bool:
+        return node.rest.get("/patroni").json()["pgherd"].get("safe_slots") == ["idle"]
+
+    wait_until("all copies are safe", lambda: all(map(is_safe, cluster.nodes)), timeout=240, interval=1)
+    first.query("CREATE TABLE orders AS SELECT 7 AS id")
+    cluster.wait_synchronous()
+    cluster.run("switchover", "--force")
+    second = cluster.assert_recovers()
+
+    # The former primary must replace its slot, and has advanced beyond it.
+    wait_until("the former primary has a safe copy", lambda: is_safe(first), timeout=240, interval=1)
+    cluster.assert_recovers()
+    cluster.run("switchover", "--candidate", first.name, "--force")
+    assert cluster.assert_recovers() is first
+    assert "id[integer]:7" in str(first.query("SELECT data FROM pg_logical_slot_get_changes('idle', NULL, NULL)"))
+
+    cluster.run("switchover", "--candidate", second.name, "--force")
+    assert cluster.assert_recovers() is second
+    second.query("INSERT INTO orders VALUES (8)")
+    second.query("SELECT pg_logical_slot_get_changes('idle', NULL, NULL)")
+    position = "SELECT confirmed_flush_lsn FROM pg_replication_slots WHERE slot_name = 'idle'"
+
+    def is_synchronized() -> bool:
+        second.query("CHECKPOINT")
+        second.query("SELECT pg_logical_slot_get_changes('idle', NULL, NULL)")
+        return first.scalar(f"SELECT ({position}) >= '{consumed}'")
+
+    consumed = second.scalar(position)
+    wait_until("PostgreSQL advances the installed copy", is_synchronized, timeout=120, interval=1)

@@ -3,10 +3,11 @@
 //! PostgreSQL 17 and later synchronizes slots natively. The agent creates them with
 //! `failover = true` and sets `sync_replication_slots` and `hot_standby_feedback`. It leaves
 //! PostgreSQL's copies alone, except for the slots of a former primary, which would make the
-//! synchronization fail.
+//! synchronization fail. PostgreSQL completes a new copy only once its consumer has advanced.
 //!
-//! For older versions, and for a consumer's slot without `failover`, the agent copies the files and
-//! restarts the standby, because slots are read only at startup:
+//! For older versions, for a consumer's slot without `failover`, and for a permanent slot whose copy
+//! stays incomplete, the agent copies the files and restarts the standby, because slots are read only
+//! at startup:
 //!
 //! - The database, the output plugin and the required WAL are checked before the shutdown.
 //! - One restart installs all missing slots. The primary creates slots one at a time, so the
@@ -38,6 +39,8 @@ use pgherd_types::{
 
 /// A slot is copied again after the WAL that it needs was found missing this many times.
 const WAL_MISSED_MAX: u32 = 2;
+/// With an active consumer, PostgreSQL completes a copy within a few of its rounds of at most 30 s.
+const NATIVE_COPY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Asynchronous standbys start copying immediately. This delay lets the leader notice that.
 const SYNC_STANDBY_COPY_DELAY: Duration = Duration::from_secs(1);
 /// The time that a restarted standby needs to stream again and become synchronous.
@@ -310,6 +313,11 @@ fn missing(
         Some(slot) if !slot.decodes(decoding) || slot.active => false,
         Some(slot) => slot.lost || wal_is_gone(view, name),
     };
+    let is_stuck = |name: &String| {
+        let since = view.slots.copies.incomplete_since.get(name);
+        !wants.of_consumers.contains_key(name)
+            && since.is_some_and(|it| view.postgres.when() >= Some(*it + NATIVE_COPY_TIMEOUT))
+    };
     let logical = wants
         .slots
         .iter()
@@ -317,7 +325,7 @@ fn missing(
             SlotKind::Logical(decoding)
                 if (wanted.at).is_some_and(|at| !budget::is_too_far_behind(view, running, at))
                     && lacks(name, decoding)
-                    && !wants.is_native(name, major_version(running)) =>
+                    && (!wants.is_native(name, major_version(running)) || is_stuck(name)) =>
             {
                 Some((name.clone(), decoding.clone()))
             }

@@ -45,6 +45,8 @@ pub struct Copies {
     pub yields_since: Option<Instant>,
     /// The consumers' slots that existed when PostgreSQL was restarted, until the next attempt.
     pub listed_at_start: BTreeSet<String>,
+    /// Since when each copy that PostgreSQL synchronizes has been temporary.
+    pub incomplete_since: BTreeMap<String, Instant>,
 }
 
 impl Copies {
@@ -63,6 +65,12 @@ impl Copies {
         self.listed_at_start.retain(|name| {
             listed.contains_key(name) && present.iter().all(|it| it.name != *name || it.lost)
         });
+        let temporary = (state.running()).map_or(&[][..], |it| &it.retention.temporary_slots);
+        let since = |slot: &SeenSlot| {
+            let known = self.incomplete_since.get(&slot.name);
+            (slot.name.clone(), known.map_or(state.observed_at, |it| *it))
+        };
+        self.incomplete_since = (temporary.iter().filter(|it| it.synced).map(since)).collect();
     }
 
     /// Is a copy pending?

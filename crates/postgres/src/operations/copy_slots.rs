@@ -48,11 +48,12 @@ pub async fn copy(
     for cause in &problems {
         log::warn!("could not copy a logical slot: {cause}");
     }
-    for (name, files) in &usable {
+    for (name, mut files) in usable {
         if let Some(snapshot) = &files.snapshot {
             snapshots::save(server, snapshot)?;
         }
-        slot_files::write_slot(server, name, &files.state)?;
+        state_file::mark_as_synced(&mut files.state);
+        slot_files::write_slot(server, &name, &files.state)?;
         log::info!(
             "logical replication slot {name} was copied from {}",
             from.member

@@ -1,4 +1,4 @@
-//! Reads some fields of a slot's `state` file. PostgreSQL 11 to 18 have them at the same offsets.
+//! Accesses some fields of a slot's `state` file. PostgreSQL 11 to 19 have them at the same offsets.
 //! pgherd does not use a file with another format.
 
 use pgherd_types::{Lsn, Result, bail};
@@ -10,6 +10,13 @@ const DATABASE: usize = 80;
 const PERSISTENCY: usize = 84;
 const RESTART_LSN: usize = 96;
 const SHORTEST: usize = 160;
+/// The checksum covers the rest of the file.
+const CHECKSUM: std::ops::Range<usize> = 4..8;
+const VERSION: usize = 8;
+/// The format of PostgreSQL 17 to 19, which adds the following two flags.
+const VERSION_WITH_FAILOVER: u32 = 5;
+const SYNCED: usize = 193;
+const FAILOVER: usize = 194;
 
 /// The oldest WAL that the slot needs, if this is the state of the slot of this name.
 pub fn restart_lsn(state: &[u8], name: &str) -> Result<Lsn> {
@@ -35,6 +42,15 @@ pub(crate) fn retained_from(state: &[u8], name: &str) -> Result<Option<Lsn>> {
         .try_into()
         .map_err(|_| "too short".to_owned())?;
     Ok(Some(Lsn(u64::from_ne_bytes(bytes))).filter(|at| !at.is_zero()))
+}
+
+/// Turns the state of a failover slot into that of a copy which PostgreSQL synchronizes.
+pub(crate) fn mark_as_synced(state: &mut [u8]) {
+    if number(state, VERSION) == Some(VERSION_WITH_FAILOVER) && state.get(FAILOVER) == Some(&1) {
+        state[SYNCED] = 1;
+        let checksum = crc32c::crc32c(&state[CHECKSUM.end..]);
+        state[CHECKSUM].copy_from_slice(&checksum.to_ne_bytes());
+    }
 }
 
 fn number(state: &[u8], at: usize) -> Option<u32> {

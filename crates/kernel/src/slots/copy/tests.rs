@@ -167,6 +167,30 @@ fn an_existing_slot_is_not_awaited() {
 }
 
 #[test]
+fn a_permanent_slot_is_copied_if_postgresql_does_not_complete_its_own_copy() {
+    let incomplete_for = |duration| {
+        let temporary = SeenSlot {
+            synced: true,
+            ..seen("one")
+        };
+        let case = known(alone(case()), &["one"]).with_server(|it| {
+            (it.server_version, it.retention.temporary_slots) = (170_002, vec![temporary]);
+        });
+        let since = case.postgres.observed_at;
+        let (mut view, now) = case.build();
+        let observed = PostgresState {
+            observed_at: since + duration,
+            ..PostgresState::clone(view.postgres.get().unwrap())
+        };
+        view.apply(Observation::Postgres(observed.into()), now);
+        let (cluster, running) = (view.cluster.get().unwrap(), view.running().unwrap());
+        needed_copy(&view, cluster, running, now.mono).map(|it| it.len())
+    };
+    assert_eq!(incomplete_for(NATIVE_COPY_TIMEOUT / 2), None);
+    assert_eq!(incomplete_for(NATIVE_COPY_TIMEOUT), Some(1));
+}
+
+#[test]
 fn slots_are_not_copied_where_copying_does_not_apply() {
     for version in [100_020, 170_002] {
         check(
