@@ -139,6 +139,18 @@ def slots(primary: Node) -> dict[str, str]:
     return dict(primary.query("SELECT slot_name, slot_type FROM pg_replication_slots WHERE slot_name LIKE '%feed'"))
 
 
+def resume(subscriber: Subscriber, primary: Node, problem: str, unacknowledged: set[tuple]) -> None:
+    """Follows the hint of the problem. The subscriber must then have each row once."""
+    subscriber.disable()
+    (fork,), (statement,) = re.findall(r"the WAL ended at (\w+/\w+)", problem), re.findall(r"SELECT [^;]+", problem)
+    subscriber.query(f"SELECT pg_replication_origin_advance('pg_' || oid, '{fork}') FROM pg_subscription")
+    primary.query(statement)
+    subscriber.follow(primary)
+    wait_until("the subscriber has every row", lambda: sorted(subscriber.query(ORDERS)) == sorted({*primary.query(ORDERS), *unacknowledged}))
+    wait_until("the condition ends", lambda: not conditions(primary, "consumer_ahead"))
+    assert slots(primary) == {"feed": "logical"}
+
+
 @pytest.mark.parametrize("cluster", [("quorum", 15)], ids=["quorum_pg15"], indirect=True)
 @pytest.mark.parametrize("is_permanent", [pytest.param(False, marks=pytest.mark.smoke, id="own"), pytest.param(True, id="permanent")])
 def test_a_subscriber_that_was_ahead_is_stopped_and_resumes_without_a_gap(cluster, subscriber, is_permanent) -> None:
@@ -164,14 +176,38 @@ def test_a_subscriber_that_was_ahead_is_stopped_and_resumes_without_a_gap(cluste
     assert slots(primary)["feed"] == "physical"
     assert subscriber.query(ORDERS) == before
 
-    subscriber.disable()
-    (fork,), (resume,) = re.findall(r"the WAL ended at (\w+/\w+)", text), re.findall(r"SELECT [^;]+", text)
-    subscriber.query(f"SELECT pg_replication_origin_advance('pg_' || oid, '{fork}') FROM pg_subscription")
-    primary.query(resume)
-    subscriber.follow(primary)
-    wait_until("the subscriber has every row", lambda: sorted(subscriber.query(ORDERS)) == sorted({*primary.query(ORDERS), *unacknowledged}))
-    wait_until("the condition ends", lambda: not conditions(primary, "consumer_ahead"))
-    assert slots(primary) == {"feed": "logical"}
+    resume(subscriber, primary, text, unacknowledged)
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize("cluster", [("quorum", 15)], ids=["quorum_pg15"], indirect=True)
+def test_a_subscriber_that_was_ahead_receives_no_later_row_however_slow_the_agent_is(cluster, subscriber) -> None:
+    former = bootstrap(cluster, subscriber, **STRICT)
+    wait_for_copies(cluster, former)
+    primary = lose_primary_during_load(cluster, subscriber, former, waits=False)
+    before = subscriber.query(ORDERS)
+    unacknowledged = set(before) - set(primary.query(ORDERS))
+    wait_until("the slot is copied", lambda: "pgherd_kept_feed" in slots(primary))
+    # The subscriber would skip the first rows, and receive the last.
+    for statement in (INSERT, BULK_LOAD, BULK_LOAD, INSERT):
+        primary.query(statement)
+    assert cluster.assert_recovers() is primary
+
+    def is_held() -> bool:
+        pid = primary.scalar("SELECT active_pid FROM pg_replication_slots WHERE slot_name = 'feed'")
+        return bool(re.search(rf"BREAKER +READ +{pid} ", Path("/proc/locks").read_text()))
+
+    primary.agent.send_signal(signal.SIGSTOP)
+    try:
+        subscriber.follow(primary)
+        wait_until("the walsender is held, or has sent rows", lambda: is_held() or subscriber.query(ORDERS) != before)
+    finally:
+        primary.agent.send_signal(signal.SIGCONT)
+    wait_until("the subscriber is stopped", lambda: slots(primary) == {"feed": "physical", "pgherd_kept_feed": "logical"})
+    (text,) = cluster.wait_for_problem(primary, "consumer_ahead", primary)
+    assert subscriber.query(ORDERS) == before
+    resume(subscriber, primary, text, unacknowledged)
+    wait_until("the lease has ended", lambda: not re.search(rf"LEASE .* {primary.agent.pid} ", Path("/proc/locks").read_text()))
 
 
 @pytest.mark.parametrize("cluster", [("quorum", 15)], ids=["quorum_pg15"], indirect=True)

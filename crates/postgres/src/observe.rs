@@ -1,7 +1,7 @@
 //! Observes the data directory, the processes and the running server.
 //!
 //! - The monitoring query: `monitoring_row`, `connections`, `replies`, `lost_standbys`,
-//!   `wal_padding`.
+//!   `wal_padding`, `known_history`.
 //! - A server that cannot be queried: `without_login`, `catalog_lock`, `warm_standby`.
 //! - A server that hangs or crashes: `activity`, `stuck_writes`, `busy_checkpointer`, `crashes`.
 //! - A standby's replication: `receiver`, `stream_failure`, `replay_stall`, `recovery_parameters`,
@@ -21,6 +21,7 @@ pub(crate) mod crashes;
 pub(crate) mod host_check;
 pub(crate) mod hung_restore;
 pub(crate) mod inspection;
+mod known_history;
 pub(crate) mod leader_wal;
 pub(crate) mod local_commits;
 pub(crate) mod lost_standbys;
@@ -60,6 +61,7 @@ use crate::observe::activity::Activity;
 use crate::observe::busy_checkpointer::BusyCheckpointer;
 use crate::observe::connections::Exhaustion;
 use crate::observe::crashes::Crashes;
+use crate::observe::known_history::KnownHistory;
 use crate::observe::monitoring_row::{objects, pid, running, writes};
 use crate::observe::receiver::KnownReceiver;
 use crate::observe::replay_past_fork::ReplayPastFork;
@@ -80,6 +82,7 @@ use crate::server::reported_consumers;
 use crate::server::session::Session;
 use crate::server::standby_names::Moment;
 use crate::server::{Postgres, accept};
+use crate::sql::kept_changes::copy_of;
 use crate::sql::replication::{self, Replication};
 use crate::sql::{pending_restart, queries, refusal};
 use parking_lot::Mutex;
@@ -132,6 +135,7 @@ pub struct Observer {
     receiver: KnownReceiver,
     replayed_timeline: ReplayedTimeline,
     streamed_timeline: StreamedTimeline,
+    history: KnownHistory,
     wal_padding: KnownPadding,
     standby_wal_end: StandbyWalEnd,
     source_hosts: SourceHosts,
@@ -161,6 +165,7 @@ impl Observer {
             receiver: KnownReceiver::default(),
             replayed_timeline: ReplayedTimeline::default(),
             streamed_timeline: StreamedTimeline::default(),
+            history: KnownHistory::default(),
             wal_padding: KnownPadding::default(),
             standby_wal_end: StandbyWalEnd::default(),
             source_hosts: SourceHosts::default(),
@@ -386,6 +391,8 @@ impl Observer {
         for slot in &mut running.slots {
             slot.managed = server.managed_slots.has(&slot.name);
             slot.stops_consumer = reported_consumers::stops_consumer(server, slot);
+            let mut copies = running.retention.temporary_slots.iter();
+            slot.has_kept_copy = copies.any(|it| it.name == copy_of(&slot.name));
         }
         if server.directives.slot_limit.lock().is_some() {
             running.retention.user_limit = None;
@@ -460,7 +467,7 @@ impl Observer {
             running.forked_at = fork.await.unwrap_or_default();
         }
         if let (false, Some(timeline)) = (running.in_recovery, running.timeline) {
-            running.history = timeline_files::history(&server.options.data_dir, timeline);
+            running.history = (self.history).of(&server.options.data_dir, (started, timeline));
             running.standby_clusters = server.findings.standby_clusters.lock().clone();
         }
         if running.in_recovery {

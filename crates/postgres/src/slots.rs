@@ -2,6 +2,7 @@
 
 pub(crate) mod align;
 pub(crate) mod consumer_check;
+mod consumer_gate;
 mod consumer_reports;
 mod consumer_stop;
 pub(crate) mod decoding_start;
@@ -11,6 +12,5 @@ mod logical_advance;
 pub(crate) mod marks;
 mod sessions;
 pub(crate) mod slot_files;
-mod slot_watch;
 pub(crate) mod snapshots;
 pub mod state_file;

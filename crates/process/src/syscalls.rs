@@ -1,14 +1,16 @@
-//! The ioctls of the Linux watchdog interface (`linux/watchdog.h`).
+//! The system calls for which no library has a safe wrapper: the ioctls of the watchdog interface
+//! (`linux/watchdog.h`), and file leases. This module contains pgherd's only `unsafe` code.
 //!
-//! This module contains the crate's only `unsafe` code: system calls whose opcode and argument must
-//! agree. They are sound because the opcodes are derived from the argument type (`read::<T>`,
+//! The ioctls are sound because the opcodes are derived from the argument type (`read::<T>`,
 //! `read_write::<T>`), so the kernel reads and writes exactly one `T`; every bit pattern is a valid
 //! value of these types; and a file that is not a watchdog device returns `ENOTTY`.
 #![allow(unsafe_code)]
 
 use rustix::io::Errno;
 use rustix::ioctl::{Getter, Opcode, Updater, ioctl, opcode};
-use std::os::fd::OwnedFd;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
 
 /// `struct watchdog_info`.
 #[repr(C)]
@@ -63,6 +65,16 @@ pub fn watchdog_timeout(device: &OwnedFd) -> Result<u64, Errno> {
     // SAFETY: WDIOC_GETTIMEOUT writes one `int`; see the module
     let seconds = unsafe { ioctl(device, Getter::<GET_TIMEOUT, i32>::new()) }?;
     u64::try_from(seconds).map_err(|_| Errno::INVAL)
+}
+
+/// Until `file` is closed, every attempt to open it waits, for at most `fs.lease-break-time`. The
+/// first attempt sends `SIGIO` to this process, which must handle that signal.
+pub fn lease(file: &File) -> io::Result<()> {
+    // SAFETY: F_SETLEASE takes an `int` by value, and accesses no memory
+    match unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_WRLCK) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
 }
 
 #[cfg(test)]

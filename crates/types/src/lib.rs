@@ -146,9 +146,9 @@ pub use settings::{LocalPolicy, RewindPolicy, Settings};
 pub use shell_word::shell_word;
 pub use site::CrossSite;
 pub use slot::{
-    ConsumerSlot, Decoding, KEPT_COPY_PREFIX, LeaderSlots, PermanentSlot, SeenSlot, SlotChange,
-    SlotComparison, SlotFault, SlotKind, SlotMatcher, SlotNote, SlotReport, SlotSettings,
-    SlotTarget, WalRetention, Xid,
+    ConsumerSlot, Decoding, LeaderSlots, PermanentSlot, SeenSlot, SlotChange, SlotComparison,
+    SlotFault, SlotKind, SlotMatcher, SlotNote, SlotReport, SlotSettings, SlotTarget, WalRetention,
+    Xid,
 };
 pub use standby_cluster::{StandbyCluster, are_same_hosts};
 pub use standby_cluster_report::{StandbyClusterReport, StandbyClusterState};

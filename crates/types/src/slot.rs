@@ -133,9 +133,6 @@ impl Xid {
     }
 }
 
-/// Begins the name of a copy that keeps a logical slot's changes since a promotion.
-pub const KEPT_COPY_PREFIX: &str = "pgherd_kept_";
-
 /// An observed replication slot.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SeenSlot {
@@ -170,6 +167,8 @@ pub struct SeenSlot {
     /// The agent has put this physical slot in place of a logical one whose consumer would skip
     /// changes. Another logical slot would let that consumer continue with a gap.
     pub stops_consumer: bool,
+    /// Another slot keeps the changes since the promotion, for this one's consumer.
+    pub has_kept_copy: bool,
 }
 
 impl SeenSlot {

@@ -80,12 +80,11 @@ pub enum CandidateSearch {
     Able(Vec<MemberName>),
 }
 
-/// The slot of a stopped consumer, if this server keeps changes from which one can resume.
+/// The slot of a stopped consumer, if this server keeps the changes from which it can resume.
 fn resumable(running: &pgherd_types::RunningServer) -> Option<&str> {
-    let mut copies = running.retention.temporary_slots.iter();
-    let keeps_changes = copies.any(|it| it.name.starts_with(pgherd_types::KEPT_COPY_PREFIX));
-    let stopped = running.slots.iter().find(|it| it.stops_consumer)?;
-    keeps_changes.then_some(&stopped.name)
+    let mut slots = running.slots.iter();
+    let stopped = slots.find(|it| it.stops_consumer && it.has_kept_copy)?;
+    Some(&stopped.name)
 }
 
 /// Searches for members that meet the criteria.
@@ -262,6 +261,24 @@ fn members(view: &View, cluster: &Cluster, wanted: &CandidateCriteria<'_>) -> Ve
 mod tests {
     use super::*;
     use crate::testing::*;
+    use pgherd_types::{RunningServer, SeenSlot};
+
+    #[test]
+    fn only_the_kept_changes_of_a_stopped_consumer_prevent_a_switchover() {
+        let slot = |name: &str, stops_consumer, has_kept_copy| SeenSlot {
+            name: name.into(),
+            stops_consumer,
+            has_kept_copy,
+            ..SeenSlot::default()
+        };
+        let mut running = RunningServer {
+            slots: vec![slot("lost", true, false), slot("idle", false, true)],
+            ..RunningServer::default()
+        };
+        assert_eq!(resumable(&running), None);
+        running.slots.push(slot("feed", true, true));
+        assert_eq!(resumable(&running), Some("feed"));
+    }
 
     #[test]
     fn a_patroni_member_is_no_candidate_for_ttl_after_a_failsafe_round() {

@@ -124,6 +124,7 @@ fn slot(value: &Value) -> SeenSlot {
         held_bytes: value["held"].as_u64(),
         managed: false,
         stops_consumer: false,
+        has_kept_copy: false,
     }
 }
 

@@ -5,19 +5,18 @@
 //! slot shows this only until the new WAL has passed the position. The request stays visible in
 //! `pg_stat_activity`, so the first one after a promotion is compared with the switch point.
 //!
-//! By default the consumer is also stopped ([`consumer_stop`]). That must happen before its first
-//! change is sent, so the start of decoding triggers the comparison ([`SlotWatch`]).
+//! By default the consumer is also stopped ([`consumer_stop`]). Until then, a [`Gate`] keeps it from
+//! receiving changes.
 
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
+use crate::slots::consumer_gate::Gate;
 use crate::slots::consumer_reports::{Reports, Stored, publish, save};
 use crate::slots::consumer_stop;
-use crate::slots::slot_watch::SlotWatch;
 use crate::sql::consumer_positions::{self, ConsumerPosition};
 use crate::sql::kept_changes::copy_of;
-use futures_util::future::OptionFuture;
 use pgherd_process::task::spawn_blocking;
-use pgherd_types::{Lsn, PostgresState, RunningServer, log_warning};
+use pgherd_types::{Lsn, PostgresState, RunningServer, Timeline};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -48,6 +47,7 @@ enum Role {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Primary {
+    timeline: Timeline,
     switch_point: Lsn,
     /// The processes that use a slot whose position is beyond the end of WAL.
     suspects: Vec<u32>,
@@ -61,6 +61,7 @@ impl Primary {
         let beyond_wal = slots.filter(|slot| slot.confirmed > Some(running.flushed));
         let last_switch = running.history.last().filter(|_| !running.in_recovery)?;
         Some(Self {
+            timeline: running.timeline?,
             switch_point: last_switch.switch_lsn,
             suspects: beyond_wal.filter_map(|slot| slot.active_pid).collect(),
             stopped: running.slots.iter().filter(|it| it.stops_consumer).count(),
@@ -131,18 +132,21 @@ struct Progress {
     copied: BTreeSet<String>,
     /// How long another request of each missed consumer is awaited.
     missed_until: BTreeMap<String, Instant>,
-    /// Exists while a consumer is unchecked.
-    watch: Option<SlotWatch>,
+    /// Exists while a consumer is unchecked, or has yet to be stopped.
+    gate: Option<Gate>,
 }
 
 impl Progress {
-    fn watch(&mut self, server: &Postgres, slots: &BTreeSet<String>) -> std::io::Result<()> {
-        let known = self.watch.take();
-        if slots.is_empty() {
-            return Ok(());
+    fn guard(&mut self, server: &Arc<Postgres>, primary: &Primary, unchecked: &BTreeSet<String>) {
+        let mut slots = unchecked.union(&self.unstopped).peekable();
+        match &self.gate {
+            _ if slots.peek().is_none() => self.gate = None,
+            Some(gate) => gate.guard(slots),
+            None => {
+                let gate = Gate::close(server, primary.timeline, primary.switch_point, slots);
+                self.gate = Some(gate);
+            }
         }
-        let watch = self.watch.insert(known.map_or_else(SlotWatch::new, Ok)?);
-        slots.iter().try_for_each(|slot| watch.add(server, slot))
     }
 }
 
@@ -155,9 +159,7 @@ async fn run(server: Arc<Postgres>, mut role: watch::Receiver<Option<Role>>) {
             log::debug!("could not check the consumers of logical slots: {cause}");
         }
         if is_pending.unwrap_or(true) {
-            let opened = OptionFuture::from(progress.watch.as_ref().map(SlotWatch::opened));
             tokio::select! {
-                Some(Ok(())) = opened => {}
                 Ok(()) = role.changed() => {}
                 () = sleep(CHECK_INTERVAL) => {}
             }
@@ -173,6 +175,10 @@ async fn check(
     role: Option<Role>,
     progress: &mut Progress,
 ) -> Outcome<bool> {
+    // The gate writes into `pg_wal`, which an operation may be about to replace.
+    if !matches!(role, Some(Role::Primary(_))) {
+        progress.gate = None;
+    }
     // The marks are read before the query, which proves that no rewind had removed them.
     let stored = on_disk(server, Stored::read).await?;
     let mut reports = stored.reports.clone();
@@ -197,20 +203,13 @@ async fn check(
         };
         return Ok(is_pending);
     };
+    progress.guard(server, &primary, &stored.unchecked);
     let guards = server.dynamic().settings.stops_consumers();
     let unreported = (stored.unchecked.iter()).filter(|it| !reports.contains_key(*it));
     let (kept, mut uncopied): (Vec<_>, Vec<_>) = unreported.partition(|it| stored.has_copy(it));
     progress.copied.extend(kept.iter().copied().cloned());
     uncopied.retain(|it| guards && progress.copied.insert((*it).clone()));
     consumer_stop::keep_changes(server, &uncopied).await;
-    if let Err(cause) = progress.watch(server, &stored.unchecked)
-        && !uncopied.is_empty()
-    {
-        log_warning!(
-            "could not watch the logical slots: {cause}; a consumer that is ahead can receive changes for a second before it is stopped",
-            hint = "raise fs.inotify.max_user_instances and fs.inotify.max_user_watches"
-        );
-    }
     let is_pending = compare(server, &primary, &stored, progress).await? || is_pending;
     if let Some(slot) = kept.last().filter(|it| !progress.unstopped.contains(**it)) {
         let freed = consumer_stop::free_slot(server, slot).await;
@@ -252,9 +251,13 @@ async fn compare(
         return Ok(false);
     }
     let consumers = consumer_positions::of_primary(server).await;
-    let Some(consumers) = consumers.tried(|| "query their positions".to_owned())? else {
+    let Some(mut consumers) = consumers.tried(|| "query their positions".to_owned())? else {
         return Ok(true);
     };
+    for (slot, consumer) in &mut consumers {
+        let first = progress.gate.as_ref().and_then(|it| it.first_request(slot));
+        consumer.requested = first.or(consumer.requested);
+    }
     let unsaved = &mut progress.unsaved;
     unsaved.retain(|slot, _| consumers.contains_key(slot));
     let mut checked = Vec::new();

@@ -3,10 +3,10 @@
 
 use crate::server::session::{STATEMENT_TIMEOUT, Session, literal};
 use pgherd_sql_client::error::SqlError;
-use pgherd_types::KEPT_COPY_PREFIX;
 use std::collections::BTreeMap;
 use tokio_postgres::SimpleQueryRow;
 
+pub(crate) const KEPT_COPY_PREFIX: &str = "pgherd_kept_";
 const NAME_MAX: usize = 63;
 /// The copies leave this many slots free: a new member needs its own, and one for its base backup.
 const SPARE_SLOTS: u32 = 2;

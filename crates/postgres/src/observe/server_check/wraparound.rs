@@ -52,7 +52,7 @@ pub(super) async fn check(session: &Session) -> Result<Vec<Finding>, SqlError> {
             ),
         };
         let cause = format!("{state} a wraparound of {counter} IDs in database {database}");
-        let query = HOLDER.replace("{prefix}", pgherd_types::KEPT_COPY_PREFIX);
+        let query = HOLDER.replace("{prefix}", crate::sql::kept_changes::KEPT_COPY_PREFIX);
         let holders = session.rows(&query, STATEMENT_TIMEOUT).await?;
         let error = match holders.first().and_then(|it| it.get(0).zip(it.get(1))) {
             Some((holder, remedy)) => err!(
