@@ -66,6 +66,7 @@ fn require_switched(server: &Postgres) -> Outcome<()> {
 /// The recovery reads the saved files, and the agent archives them in the background.
 fn save_wal(server: &Postgres, tail: Tail, control: &OperationControl) -> Outcome<()> {
     unarchived_wal::stop_background_archiver(server);
+    unarchived_wal::save_held(server, control)?;
     let repository = Repository::of(server, control)?;
     let Contents { archive, .. } = Contents::with_local_wal(&repository, tail)?;
     let mut unsaved = archive

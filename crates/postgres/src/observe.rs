@@ -270,6 +270,7 @@ impl Observer {
                         without_login::complete(
                             server,
                             &self.wal_end_search,
+                            &self.history,
                             postmaster,
                             &data,
                             refusing,

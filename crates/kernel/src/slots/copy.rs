@@ -3,7 +3,7 @@
 //! PostgreSQL 17 and later synchronizes slots natively. The agent creates them with
 //! `failover = true` and sets `sync_replication_slots` and `hot_standby_feedback`. It leaves
 //! PostgreSQL's copies alone, except for the slots of a former primary, which would make the
-//! synchronization fail. PostgreSQL completes a new copy only once its consumer has advanced.
+//! synchronization fail. PostgreSQL completes its copy only once its consumer has advanced.
 //!
 //! For older versions, for a consumer's slot without `failover`, and for a permanent slot whose copy
 //! stays incomplete, the agent copies the files and restarts the standby, because slots are read only

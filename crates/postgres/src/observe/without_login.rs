@@ -13,8 +13,8 @@
 
 use crate::config_files::config_paths::ConfigPaths;
 use crate::config_files::recovery_section::kept_upstream;
-use crate::data_dir::wal::timeline_files;
 use crate::data_dir::wal::wal_end::standby_wal_end_without_position;
+use crate::observe::known_history::KnownHistory;
 use crate::observe::wal_timeline::timeline_of;
 use crate::server::Postgres;
 use crate::server::session::STATEMENT_TIMEOUT;
@@ -43,6 +43,7 @@ pub(crate) struct WalEndSearch {
 pub(crate) async fn complete(
     server: &Arc<Postgres>,
     search: &WalEndSearch,
+    history: &KnownHistory,
     postmaster: Postmaster,
     data: &DataDirectory,
     refusing: RunningServer,
@@ -76,10 +77,9 @@ pub(crate) async fn complete(
         ..refusing
     };
     if !in_recovery {
-        known.history = known
-            .timeline
-            .map(|t| timeline_files::history(&server.options.data_dir, t))
-            .unwrap_or_default();
+        let started = (postmaster.pid, postmaster.start_ticks);
+        let read = |timeline| history.of(&server.options.data_dir, (started, timeline));
+        known.history = known.timeline.map(read).unwrap_or_default();
         // The position of the last checkpoint would look like a loss of WAL.
         known.flushed = identified.position.unwrap_or_default();
         return known;

@@ -94,8 +94,13 @@ pub fn save(server: &Postgres, file: &Path, name: &str) -> Outcome<()> {
 
 /// Preserves a file from `waiting`. The agent may have archived it since it was listed.
 pub fn save_ready(server: &Postgres, name: &str) -> Outcome<()> {
+    let file = server.options.data_dir.join("pg_wal").join(name);
+    save(server, &file, name)?;
+    forget_if_archived(server, name)
+}
+
+fn forget_if_archived(server: &Postgres, name: &str) -> Outcome<()> {
     let data_dir = &server.options.data_dir;
-    save(server, &data_dir.join("pg_wal").join(name), name)?;
     match files::exists(&archive_status::path(data_dir, name, "done"))? {
         true => forget(server, name),
         false => Ok(()),
@@ -133,6 +138,7 @@ pub fn hold_waiting(server: &Postgres) -> Outcome<bool> {
         if !files::exists(&link)? && fs::hard_link(wal.join(name), &link).is_err() {
             return Ok(false);
         }
+        forget_if_archived(server, name)?;
     }
     flush_parent(&held.join(first))?;
     flush_parent(&held).map(|()| true)

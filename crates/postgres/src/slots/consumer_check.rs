@@ -16,7 +16,7 @@ use crate::slots::consumer_stop;
 use crate::sql::consumer_positions::{self, ConsumerPosition};
 use crate::sql::kept_changes::copy_of;
 use pgherd_process::task::spawn_blocking;
-use pgherd_types::{Lsn, PostgresState, RunningServer, Timeline};
+use pgherd_types::{Lsn, PostgresState, RunningServer, Server, Timeline};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -72,6 +72,10 @@ impl Primary {
 impl ConsumerCheck {
     /// Call this after each observation.
     pub fn observed(&mut self, server: &Arc<Postgres>, state: &PostgresState) {
+        // A primary that is too busy to respond may still serve consumers, so it keeps its gate.
+        if matches!(state.server, Server::Unresponsive(_) | Server::Refusing(_)) {
+            return;
+        }
         let (_, sender) = self.task.get_or_insert_with(|| {
             let (sender, receiver) = watch::channel(None);
             (tokio::spawn(run(server.clone(), receiver)), sender)
@@ -143,7 +147,7 @@ impl Progress {
             _ if slots.peek().is_none() => self.gate = None,
             Some(gate) => gate.guard(slots),
             None => {
-                let gate = Gate::close(server, primary.timeline, primary.switch_point, slots);
+                let gate = Gate::new(server, primary.timeline, primary.switch_point, slots);
                 self.gate = Some(gate);
             }
         }
@@ -175,10 +179,10 @@ async fn check(
     role: Option<Role>,
     progress: &mut Progress,
 ) -> Outcome<bool> {
-    // The gate writes into `pg_wal`, which an operation may be about to replace.
-    if !matches!(role, Some(Role::Primary(_))) {
-        progress.gate = None;
-    }
+    // The gate writes into `pg_wal`, which an operation may replace once the primary has stopped.
+    let applies =
+        |gate: &Gate| matches!(&role, Some(Role::Primary(it)) if it.timeline == gate.timeline);
+    progress.gate.take_if(|gate| !applies(gate));
     // The marks are read before the query, which proves that no rewind had removed them.
     let stored = on_disk(server, Stored::read).await?;
     let mut reports = stored.reports.clone();

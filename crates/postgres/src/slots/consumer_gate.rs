@@ -25,18 +25,22 @@ use std::sync::Arc;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
+/// Each attempt has the timeouts of a statement. Standbys must not wait for the file indefinitely.
+const CHECK_ATTEMPTS: u32 = 5;
+
 /// The first position that the consumer of each guarded slot has requested.
 type Requests = Mutex<BTreeMap<String, Option<Lsn>>>;
 
 /// Consumers pass unchecked once this is dropped.
 pub(super) struct Gate {
+    pub timeline: Timeline,
     requests: Arc<Requests>,
     _alive: oneshot::Sender<()>,
 }
 
 impl Gate {
     /// The gate has its own thread, because any other may itself open the history file.
-    pub fn close<'a>(
+    pub fn new<'a>(
         server: &Arc<Postgres>,
         timeline: Timeline,
         switch_point: Lsn,
@@ -62,7 +66,11 @@ impl Gate {
         if let Err(cause) = spawned {
             warn(&cause);
         }
-        Self { requests, _alive }
+        Self {
+            timeline,
+            requests,
+            _alive,
+        }
     }
 
     /// Replaces the set of guarded slots.
@@ -100,8 +108,11 @@ impl Keeper {
         let mut leased = None;
         loop {
             let next = self.replace_with_leased(&wal, &path, &history);
-            if let Err(cause) = self.disconnect_if_ahead().await {
-                log::debug!("could not check the consumers of logical slots: {cause}");
+            for _ in 0..CHECK_ATTEMPTS {
+                match self.disconnect_if_ahead().await {
+                    Ok(()) => break,
+                    Err(cause) => log::debug!("could not check a new consumer: {cause}"),
+                }
             }
             drop(leased.replace(next.tried(what)?));
             tokio::select! {

@@ -27,13 +27,11 @@ pub(crate) struct ConsumerPosition {
     pub flushed: Lsn,
 }
 
-/// The positions by slot name. `None` on a standby, and without a monitoring connection.
+/// The positions by slot name. `None` on a standby.
 pub(crate) async fn of_primary(
     server: &Postgres,
 ) -> Result<Option<BTreeMap<String, ConsumerPosition>>, SqlError> {
-    let Some(session) = queries::monitoring_session(server).await else {
-        return Ok(None);
-    };
+    let session = queries::reuse_or_open(server).await?;
     let rows = session.rows(QUERY, STATEMENT_TIMEOUT).await?;
     let parse = |row: &SimpleQueryRow| {
         let position = ConsumerPosition {
