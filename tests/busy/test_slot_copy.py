@@ -64,3 +64,76 @@ def test_a_permanent_slot_without_a_consumer_does_not_block_a_switchover(cluster
 
     consumed = second.scalar(position)
     wait_until("PostgreSQL advances the installed copy", is_synchronized, timeout=120, interval=1)
+
+
+@pytest.mark.parametrize("cluster", [pytest.param(("quorum", 18), id="quorum_pg18")], indirect=True)
+def test_slots_fail_over_to_a_cascading_replica_and_back(cluster, monkeypatch) -> None:
+    primary = cluster.bootstrap(loop_wait=2, postgresql={"parameters": {"wal_level": "logical"}})
+    primary.query("CREATE TABLE orders (id int)")
+    cluster.run("edit-config", "--force", "--set", "slots.permanent={type: logical, database: postgres, plugin: test_decoding}")
+    primary.query("SELECT pg_create_logical_replication_slot('own', 'test_decoding', failover => true)")
+    names = ["own", "permanent"]
+
+    def consume(node) -> list[str]:
+        return [str(node.query(f"SELECT data FROM pg_logical_slot_get_changes('{name}', NULL, NULL)")) for name in names]
+
+    def consume_until_safe(node, standby, is_native: bool) -> None:
+        def is_safe() -> bool:
+            node.query("CHECKPOINT")
+            consume(node)
+            copies = standby.query(f"SELECT slot_name FROM pg_replication_slots WHERE confirmed_flush_lsn >= '{start}' AND synced = {is_native} ORDER BY 1")
+            return copies == [(name,) for name in names] and standby.rest.get("/patroni").json()["pgherd"].get("safe_slots") == names
+
+        start = node.scalar("SELECT pg_current_wal_flush_lsn()")
+        wait_until(f"{standby} has current and safe copies", is_safe, timeout=180, interval=1)
+
+    source, replica = cluster.others(primary)
+    consume_until_safe(primary, replica, is_native=True)
+    node_config = cluster.node_config
+    monkeypatch.setattr(cluster, "node_config", lambda node: node_config(node) | {"tags": {"replicatefrom": source.name}})
+    replica.write_config()
+    cluster.run("reload", "test", replica.name, "--force")
+    wait_until("the replica cascades", lambda: replica.name in source.streaming_standbys())
+    consume_until_safe(primary, replica, is_native=False)
+    # The copies advance.
+    consume_until_safe(primary, replica, is_native=False)
+
+    primary.query("INSERT INTO orders VALUES (7)")
+    cluster.wait_for_replay(primary)
+    cluster.run("failover", "--candidate", replica.name, "--force")
+    assert cluster.assert_recovers() is replica
+    failover = "SELECT bool_and(failover AND NOT active) FROM pg_replication_slots WHERE slot_type = 'logical'"
+    wait_until("both are failover slots again", lambda: replica.scalar(failover))
+    assert all("id[integer]:7" in changes for changes in consume(replica))
+    consume_until_safe(replica, source, is_native=True)
+
+
+@pytest.mark.parametrize("cluster", [pytest.param(("quorum", 18), id="quorum_pg18")], indirect=True)
+def test_a_replica_that_stops_cascading_keeps_the_copy_of_a_stopped_consumers_slot(cluster, monkeypatch) -> None:
+    primary = cluster.bootstrap(loop_wait=2, postgresql={"parameters": {"wal_level": "logical"}})
+    source, replica = cluster.others(primary)
+    node_config = cluster.node_config
+
+    def set_tags(**tags: str) -> None:
+        monkeypatch.setattr(cluster, "node_config", lambda node: node_config(node) | {"tags": tags})
+        replica.write_config()
+        cluster.run("reload", "test", replica.name, "--force")
+
+    def is_safe() -> bool:
+        return replica.rest.get("/patroni").json()["pgherd"].get("safe_slots") == ["own"]
+
+    def consume() -> bool:
+        primary.query("CHECKPOINT")
+        primary.query("SELECT pg_replication_slot_advance('own', pg_current_wal_flush_lsn())")
+        return is_safe()
+
+    set_tags(replicatefrom=source.name)
+    primary.query("SELECT pg_create_logical_replication_slot('own', 'test_decoding', failover => true)")
+    wait_until("the copy is safe", consume, timeout=180, interval=1)
+    position = "SELECT confirmed_flush_lsn FROM pg_replication_slots WHERE slot_name = 'own'"
+    wait_until("the copy is current", lambda: replica.scalar(position) == primary.scalar(position))
+
+    set_tags()
+    synced = "SELECT synced AND NOT temporary FROM pg_replication_slots WHERE slot_name = 'own'"
+    wait_until("PostgreSQL synchronizes the copy", lambda: replica.scalar(synced) and is_safe(), timeout=240, interval=1)
+    assert "dropped replication slot own" not in replica.log_file.read_text()

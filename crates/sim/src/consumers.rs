@@ -180,30 +180,23 @@ impl World {
         let Some(upstream) = self.slot_sync_source(n) else {
             return;
         };
-        let Some(theirs) = self.nodes[upstream]
-            .pg
-            .data
-            .as_ref()
-            .map(|data| data.logical.confirmed)
-        else {
+        let Some(theirs) = self.nodes[upstream].pg.data.as_ref() else {
             return;
         };
+        let (confirmed, lacks_failover) = (theirs.logical.confirmed, theirs.logical.lacks_failover);
         let Some(data) = self.nodes[n].pg.data.as_mut() else {
             return;
         };
         let (end, logical) = (data.wal_end, &mut data.logical);
-        for ((ours, synced), theirs) in logical
-            .confirmed
-            .iter_mut()
-            .zip(&mut logical.synced)
-            .zip(theirs)
-        {
+        for (slot, ours) in logical.confirmed.iter_mut().enumerate() {
+            let theirs = confirmed[slot].filter(|_| !lacks_failover[slot]);
             match (*ours, theirs) {
-                (Some(_), _) if !*synced => {}
+                (Some(_), _) if !logical.synced[slot] => {}
                 (Some(_), None) => *ours = None,
                 (Some(here), Some(there)) if here < there && there <= end => *ours = theirs,
                 (None, Some(there)) if logical.vacuumed <= there && there <= end => {
-                    (*ours, *synced) = (theirs, true);
+                    *ours = theirs;
+                    (logical.synced[slot], logical.lacks_failover[slot]) = (true, false);
                     self.trace.count("happened:slot synchronized by PostgreSQL");
                 }
                 _ => {}

@@ -36,6 +36,7 @@ pub fn section() -> StandbyCluster {
 impl World {
     /// Adds `standby_cluster` to the dynamic configuration, or removes it.
     pub fn set_standby_cluster(&mut self, on: bool) {
+        self.checks.consumer.was_demoted |= on;
         self.remote = Remote {
             wanted: on,
             ..Remote::default()

@@ -35,6 +35,8 @@ pub struct Slots {
     pub confirmed: Confirmed,
     /// Which logical slots were created by slot synchronization.
     pub synced: [bool; SLOTS.len()],
+    /// Which logical slots lack `failover` on PostgreSQL 17, because the agent has copied them.
+    pub lacks_failover: [bool; SLOTS.len()],
     /// Which names a placeholder has taken, in order to stop the consumer.
     pub stopped: [bool; SLOTS.len()],
     /// The flush position of each standby, by slot name.
@@ -86,8 +88,9 @@ impl Slots {
             stops_consumer: true,
             ..SeenSlot::default()
         });
+        let lacks_failover = self.lacks_failover;
         let logical = there.map(move |(name, confirmed, synced)| SeenSlot {
-            failover: native_sync,
+            failover: native_sync && !number_of(name).is_some_and(|it| lacks_failover[it]),
             synced: native_sync && in_recovery && synced,
             name: name.to_owned(),
             managed,
@@ -255,6 +258,7 @@ impl World {
                 };
                 (data.logical.confirmed[slot], data.logical.synced[slot]) =
                     (Some(data.wal_end), false);
+                data.logical.lacks_failover[slot] = false;
                 let data = data.clone();
                 if name == SLOT {
                     self.checks.consumer.restarts(&data);
@@ -264,10 +268,10 @@ impl World {
                 });
                 self.trace.count("happened:logical slot created");
             }
-            // With native synchronization, the simulated consumer creates a failover slot.
-            SlotChange::EnableFailover { name } => {
-                self.fail(format!("slots: n{} alters the failover slot {name}", n + 1));
-            }
+            SlotChange::EnableFailover { name } => match number_of(name) {
+                Some(slot) if !in_recovery => data.logical.lacks_failover[slot] = false,
+                _ => self.fail(format!("slots: n{} alters its copy of {name}", n + 1)),
+            },
             SlotChange::Advance { name, to, .. } => {
                 let (Some(slot), end) = (number_of(name), data.wal_end) else {
                     return;
@@ -382,10 +386,14 @@ impl World {
         let copied = self.nodes[n].slots_being_copied.take().unwrap_or_default();
         let mut moved_back = None;
         if let Some(data) = self.nodes[n].pg.data.as_mut() {
-            for (there, at) in data.logical.confirmed.iter_mut().zip(copied) {
-                moved_back =
-                    moved_back.or(there.filter(|before| at.is_some_and(|at| at < *before)));
-                *there = at.or(*there);
+            let logical = &mut data.logical;
+            for (slot, at) in copied.into_iter().enumerate() {
+                let Some(at) = at else { continue };
+                // A former primary's slot can be ahead of the one that its successor has inherited.
+                let before = logical.confirmed[slot].filter(|_| !logical.synced[slot]);
+                moved_back = moved_back.or(before.filter(|before| at < *before));
+                logical.confirmed[slot] = Some(at);
+                (logical.synced[slot], logical.lacks_failover[slot]) = (false, true);
             }
             data.logical.is_foreign = false;
         }
@@ -435,7 +443,8 @@ impl World {
             .as_ref()
             .is_some_and(|data: &Data| data.logical.confirmed[0].is_some());
         // A consumer that creates its own slot notices that it is missing.
-        let warned = warned || (self.setup.consumer_creates_slot() && !there);
+        let is_gone = std::mem::take(&mut self.checks.consumer.was_demoted) || !there;
+        let warned = warned || (self.setup.consumer_creates_slot() && is_gone);
         self.checks.consumer.promoted(timeline, warned, there);
     }
 }

@@ -337,6 +337,22 @@ fn the_slot_of_a_consumer_fails_over_without_a_violation() {
 }
 
 #[test]
+fn slots_reach_cascading_standbys_on_postgresql_17() {
+    let setup = |seed| Setup {
+        native: true,
+        ..Setup::draw(seed).with_slot()
+    };
+    let summary = explore(1..151, 3, setup);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    let expected = [
+        "happened:logical slot copied",
+        "happened:slot synchronized by PostgreSQL",
+    ]
+    .map(str::to_owned);
+    assert_eq!(summary.missing(expected.into_iter()), [""; 0]);
+}
+
+#[test]
 fn regression_seeds_pass() {
     let text = std::fs::read_to_string(scenarios().join("seeds.txt")).unwrap();
     let mut count = 0;

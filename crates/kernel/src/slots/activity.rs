@@ -35,9 +35,12 @@ impl Activity {
     }
 
     pub(super) fn is_idle(&self, slot: &str, now: Instant) -> bool {
-        self.0
-            .get(slot)
-            .is_some_and(|it| now >= it.since + IDLE_TIMEOUT)
+        self.advanced_at(slot)
+            .is_some_and(|at| now >= at + IDLE_TIMEOUT)
+    }
+
+    pub(super) fn advanced_at(&self, slot: &str) -> Option<Instant> {
+        self.0.get(slot).map(|it| it.since)
     }
 
     /// Whether no consumer has used the slot since this server was a standby.

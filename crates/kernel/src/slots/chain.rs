@@ -72,6 +72,14 @@ pub fn feedback(view: &View) -> Option<bool> {
     Some(feeds)
 }
 
+/// Whether the agent copies all logical slots to this standby, on every version, because PostgreSQL
+/// synchronizes none to a cascading standby. The tag decides, so that a source that is down for a while
+/// does not cost the copies.
+pub(super) fn keeps_own_copies(view: &View, cluster: &Cluster) -> bool {
+    let source = view.me.tags.replicatefrom.as_deref();
+    source.is_some_and(|it| !cluster.is_led_by(&it.into()))
+}
+
 /// Can PostgreSQL (17 and later) synchronize logical slots from the primary? Not on a cascading
 /// standby, and not while local failover slots conflict: the slots of a former primary are dropped
 /// first. `None` while unknown.
@@ -84,9 +92,8 @@ pub fn can_sync_natively(view: &View) -> Option<bool> {
             !view.settings.adopts_slot(true) || cluster.status.slots.contains_key(&slot.name)
         })
         .any(|slot| slot.failover && !slot.synced);
-    let streams_from_leader =
-        upstream_chain(cluster, &view.me.name, &view.me.tags).is_some_and(|chain| chain.is_empty());
-    Some(streams_from_leader && !has_conflict)
+    let streams = upstream_chain(cluster, &view.me.name, &view.me.tags).is_some();
+    Some(streams && !keeps_own_copies(view, cluster) && !has_conflict)
 }
 
 /// The consumers' slots that the `status` key lists.

@@ -73,9 +73,16 @@ pub(super) fn changes(
                 }
             }
             Some(_) if of_consumer.is_some() && (!led_by_another || awaits_list) => {}
-            Some(_) if of_consumer.is_some_and(|it| it.failover) && !slot.failover => target
-                .changes
-                .extend(planner.drop(slot, "PostgreSQL now synchronizes it")),
+            // PostgreSQL completes its own copy only if the consumer advances.
+            Some(wanted)
+                if wants.is_superseded(cluster, running, slot) && wanted.at > slot.confirmed =>
+            {
+                let dropped = planner.drop(slot, "PostgreSQL now synchronizes it");
+                match dropped.filter(|_| led_by_another) {
+                    Some(dropped) => target.changes.push(dropped),
+                    None => planner.wanted(slot, wanted, &mut target),
+                }
+            }
             None if awaits_list && !slot.physical => {}
             Some(wanted) => planner.wanted(slot, wanted, &mut target),
             None => planner.unwanted(slot, &mut target),
@@ -167,6 +174,14 @@ impl Planner<'_> {
         })
     }
 
+    /// A permanent slot lacks the option if it was the agent's own copy, or another tool created it.
+    fn enable_failover(&self, slot: &SeenSlot) -> Option<SlotChange> {
+        let applies = self.version >= NATIVE_FAILOVER && !self.running.in_recovery && self.drops;
+        (applies && !slot.failover && !slot.lost).then(|| SlotChange::EnableFailover {
+            name: slot.name.clone(),
+        })
+    }
+
     fn wanted(&self, slot: &SeenSlot, wanted: &WantedSlot, target: &mut SlotTarget) {
         let as_configured = match &wanted.kind {
             SlotKind::Physical => slot.physical,
@@ -185,6 +200,7 @@ impl Planner<'_> {
             SlotKind::Logical(_) => {
                 target.changes.extend(
                     self.drop_conflicting(slot)
+                        .or_else(|| self.enable_failover(slot))
                         .or_else(|| self.logical(slot, wanted)),
                 );
             }

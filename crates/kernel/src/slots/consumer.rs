@@ -73,9 +73,12 @@ pub(super) fn gets_failover(
 ) -> bool {
     let settings = &view.settings;
     let needs_native_copies = !settings.adopts_slots() && !settings.pause;
-    let applies = major_version(primary) >= NATIVE_FAILOVER
-        && (settings.guards_consumers() || needs_native_copies);
     let listed = cluster.status.consumer_slots.get(&slot.name);
+    // The agent's copy on a cascading standby lacks the option.
+    let is_promoted_copy = slot.managed || view.slots.activity.is_inherited(&slot.name);
+    let had_failover = is_promoted_copy && listed.is_some_and(|it| it.failover);
+    let applies = major_version(primary) >= NATIVE_FAILOVER
+        && (settings.guards_consumers() || needs_native_copies || had_failover);
     applies && !slot.failover && !slot.lost && (slot.active || listed.is_none_or(|it| it.failover))
 }
 
@@ -176,6 +179,20 @@ mod tests {
         }
         view.postgres = crate::Seen::At(state.into(), view.began);
         assert!(current(&view, view.cluster.get().unwrap())["cdc"].failover);
+    }
+
+    #[test]
+    fn a_promoted_copy_regains_the_failover_option_of_its_original() {
+        let view = with_slot("cdc", true);
+        let mut running = view.running().unwrap().clone();
+        running.server_version = 170_002;
+        let gets = |failover| {
+            let mut cluster = Cluster::clone(view.cluster.get().unwrap());
+            cluster.status.consumer_slots = current(&with_slot("cdc", false), &cluster);
+            (cluster.status.consumer_slots.values_mut()).for_each(|it| it.failover = failover);
+            gets_failover(&view, &cluster, &running, &running.slots[0])
+        };
+        assert_eq!([false, true].map(gets), [false, true]);
     }
 
     #[test]

@@ -5,9 +5,10 @@
 //! PostgreSQL's copies alone, except for the slots of a former primary, which would make the
 //! synchronization fail. PostgreSQL completes its copy only once its consumer has advanced.
 //!
-//! For older versions, for a consumer's slot without `failover`, and for a permanent slot whose copy
-//! stays incomplete, the agent copies the files and restarts the standby, because slots are read only
-//! at startup:
+//! For older versions, on a cascading standby and for a consumer's slot without `failover`, the agent
+//! copies the files and restarts the standby, because slots are read only at startup. It also installs
+//! PostgreSQL's copy in this way if the consumer does not advance, and the slot is permanent or the
+//! agent's own copy is in the way:
 //!
 //! - The database, the output plugin and the required WAL are checked before the shutdown.
 //! - One restart installs all missing slots. The primary creates slots one at a time, so the
@@ -65,7 +66,7 @@ pub fn needed_copy(
         return None;
     }
     let wants = wanted(view, cluster, running, now);
-    let slots = missing(view, running, &wants);
+    let slots = missing(view, cluster, running, &wants);
 
     let waits = view.slots.next_copy_at().is_some_and(|at| now < at);
     (!slots.is_empty() && !waits).then_some(slots)
@@ -73,8 +74,13 @@ pub fn needed_copy(
 
 /// An application must not be able to make commits asynchronous. Without a replacement, a standby
 /// therefore copies a consumer's slot only after it has been restarted for another reason.
-fn needs_replacement(view: &View, running: &RunningServer, wants: &WantedSlots) -> bool {
-    missing(view, running, wants).keys().all(|name| {
+fn needs_replacement(
+    view: &View,
+    cluster: &Cluster,
+    running: &RunningServer,
+    wants: &WantedSlots,
+) -> bool {
+    missing(view, cluster, running, wants).keys().all(|name| {
         wants.of_consumers.contains_key(name) && !view.slots.copies.listed_at_start.contains(name)
     })
 }
@@ -82,14 +88,15 @@ fn needs_replacement(view: &View, running: &RunningServer, wants: &WantedSlots) 
 /// The slots that need an operator, because the leader has found no replacement for this standby.
 pub(super) fn awaiting_restart(
     view: &View,
+    cluster: &Cluster,
     running: &RunningServer,
     wants: &WantedSlots,
     now: Instant,
 ) -> Vec<String> {
     let since = view.slots.copies.yields_since;
     let is_overdue = since.is_some_and(|it| now >= it + REPLACEMENT_ALLOWANCE);
-    match is_overdue && needs_replacement(view, running, wants) {
-        true => missing(view, running, wants).into_keys().collect(),
+    match is_overdue && needs_replacement(view, cluster, running, wants) {
+        true => missing(view, cluster, running, wants).into_keys().collect(),
         false => Vec::new(),
     }
 }
@@ -192,7 +199,7 @@ fn await_release(
     let Some(needed_since) = needed_since else {
         return CopyStep::Check;
     };
-    if needs_replacement(view, running, &wanted(view, cluster, running, now)) {
+    if needs_replacement(view, cluster, running, &wanted(view, cluster, running, now)) {
         return yields_since.map_or_else(|| record(ViewUpdate::YieldsForCopy), |_| CopyStep::Yield);
     }
     let request_at = if leader_serializes_releases(cluster) {
@@ -301,6 +308,7 @@ fn needs_file_copy(version: u32) -> bool {
 /// The leader's logical slots that are missing on this standby, or whose local copy is unusable.
 fn missing(
     view: &View,
+    cluster: &Cluster,
     running: &RunningServer,
     wants: &WantedSlots,
 ) -> BTreeMap<String, Decoding> {
@@ -311,12 +319,19 @@ fn missing(
     {
         None => true,
         Some(slot) if !slot.decodes(decoding) || slot.active => false,
-        Some(slot) => slot.lost || wal_is_gone(view, name),
+        Some(slot) => {
+            slot.lost || wal_is_gone(view, name) || (slot.synced && wants.keeps_own_copies)
+        }
     };
     let is_stuck = |name: &String| {
-        let since = view.slots.copies.incomplete_since.get(name);
-        !wants.of_consumers.contains_key(name)
-            && since.is_some_and(|it| view.postgres.when() >= Some(*it + NATIVE_COPY_TIMEOUT))
+        let since = match running.slots.iter().find(|it| it.name == *name) {
+            Some(slot) if wants.is_superseded(cluster, running, slot) => {
+                view.slots.activity.advanced_at(name)
+            }
+            _ if wants.of_consumers.contains_key(name) => None,
+            _ => view.slots.copies.incomplete_since.get(name).copied(),
+        };
+        since.is_some_and(|it| view.postgres.when() >= Some(it + NATIVE_COPY_TIMEOUT))
     };
     let logical = wants
         .slots
@@ -324,8 +339,10 @@ fn missing(
         .filter_map(|(name, wanted)| match &wanted.kind {
             SlotKind::Logical(decoding)
                 if (wanted.at).is_some_and(|at| !budget::is_too_far_behind(view, running, at))
-                    && lacks(name, decoding)
-                    && (!wants.is_native(name, major_version(running)) || is_stuck(name)) =>
+                    && match wants.is_native(name, major_version(running)) {
+                        true => is_stuck(name),
+                        false => lacks(name, decoding),
+                    } =>
             {
                 Some((name.clone(), decoding.clone()))
             }

@@ -2,7 +2,6 @@
 //! appear.
 
 use super::retention::retaining;
-use super::versions::major_version;
 use super::wanted::WantedSlots;
 use super::{budget, copy, outlook, unsafe_slots, wanted};
 use crate::View;
@@ -31,7 +30,7 @@ pub fn notes(view: &View, now: Instant) -> Vec<SlotNote> {
     notes.extend(retention(view, cluster, running));
     notes.extend(lost_copies(view, running, &wants));
     notes.extend(failing(view, running));
-    for name in copy::awaiting_restart(view, running, &wants, now) {
+    for name in copy::awaiting_restart(view, cluster, running, &wants, now) {
         let text = err!(
             "it does not fail over yet, because its copy needs a restart of the only synchronous standby",
             hint = "run pgherd restart for {}; commits do not wait for it meanwhile",
@@ -170,16 +169,6 @@ fn of_wanted(running: &RunningServer, slot: &SeenSlot, kind: &SlotKind) -> Optio
                         pg_drop_replication_slot(), and pgherd will recreate it"
             );
             Some(note(&slot.name, "lost", text.to_owned()))
-        }
-        SlotKind::Logical(_)
-            if major_version(running) >= super::versions::NATIVE_FAILOVER && !slot.failover =>
-        {
-            let text = err!(
-                "the slot was created without failover=true, so PostgreSQL does not synchronize it \
-                 to standbys",
-                hint = "drop it when its consumer allows, and pgherd will recreate it"
-            );
-            (!running.in_recovery).then(|| note(&slot.name, "no-failover", text.to_owned()))
         }
         SlotKind::Physical | SlotKind::Logical(_) => None,
     }

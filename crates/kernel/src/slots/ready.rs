@@ -20,7 +20,6 @@
 //! the copy becomes safe when the consumer has advanced.
 
 use super::chain::{consumer_slots, permanent_logical_slots};
-use super::versions::major_version;
 use super::wanted::WantedSlots;
 use super::{consumer, wanted};
 use crate::View;
@@ -64,11 +63,10 @@ pub(super) fn comparison(
             .is_none_or(|at| now >= at + SAFE_SLOT_CHECK_INTERVAL);
     let open = |(name, decoding): &(&String, &Decoding)| {
         (is_outdated || !readiness.is_safe(name))
-            && !wants.is_native(name, major_version(running))
             && running
                 .slots
                 .iter()
-                .any(|slot| slot.name == **name && slot.decodes(decoding))
+                .any(|slot| slot.name == **name && slot.decodes(decoding) && !slot.failover)
     };
     if !logical(wants).any(|slot| open(&slot)) {
         return None;
@@ -136,7 +134,6 @@ pub fn needed(view: &View, cluster: &Cluster) -> BTreeSet<String> {
 fn obstacle(
     view: &View,
     running: &RunningServer,
-    wants: &WantedSlots,
     name: &str,
     decoding: &Decoding,
 ) -> Option<Error> {
@@ -155,7 +152,7 @@ fn obstacle(
     if slot.lost {
         return Some(err!("required WAL or rows have been removed"));
     }
-    if wants.is_native(name, major_version(running)) {
+    if slot.failover {
         return (!slot.synced)
             .then(|| err!("PostgreSQL does not synchronize the slot with the primary"));
     }
@@ -215,10 +212,7 @@ pub(super) fn unsafe_in_promotion(
     let wants = wanted(view, cluster, running, now);
     logical(&wants)
         .filter_map(|(name, decoding)| {
-            Some((
-                name.clone(),
-                obstacle(view, running, &wants, name, decoding)?,
-            ))
+            Some((name.clone(), obstacle(view, running, name, decoding)?))
         })
         .collect()
 }
@@ -231,7 +225,7 @@ pub fn safe(view: &View, now: Instant) -> BTreeSet<String> {
     };
     let wants = wanted(view, cluster, running, now);
     let usable = |(name, decoding): &(&String, &Decoding)| match running.in_recovery {
-        true => obstacle(view, running, &wants, name, decoding).is_none(),
+        true => obstacle(view, running, name, decoding).is_none(),
         false => running
             .slots
             .iter()

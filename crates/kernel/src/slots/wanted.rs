@@ -1,5 +1,6 @@
 //! Computes the slots that this node should have.
 
+use super::chain::keeps_own_copies;
 use super::consumer;
 use super::versions::{CAN_ADVANCE, NATIVE_FAILOVER, major_version};
 use crate::View;
@@ -9,7 +10,8 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use pgherd_types::{
-    Cluster, ConsumerSlot, Instant, Lsn, Member, RunningServer, SlotKind, SlotNote, Timeline, err,
+    Cluster, ConsumerSlot, Instant, Lsn, Member, RunningServer, SeenSlot, SlotKind, SlotNote,
+    Timeline, err,
 };
 
 /// A slot that should exist here.
@@ -30,12 +32,33 @@ pub struct WantedSlots {
     pub refused: Vec<SlotNote>,
     /// Those of `slots` that consumers have created.
     pub of_consumers: BTreeMap<String, ConsumerSlot>,
+    /// See [`keeps_own_copies`].
+    pub keeps_own_copies: bool,
 }
 
 impl WantedSlots {
     /// Whether PostgreSQL synchronizes this logical slot. Otherwise the agent copies its file.
     pub fn is_native(&self, slot: &str, version: u32) -> bool {
-        version >= NATIVE_FAILOVER && self.of_consumers.get(slot).is_none_or(|it| it.failover)
+        version >= NATIVE_FAILOVER
+            && !self.keeps_own_copies
+            && self.of_consumers.get(slot).is_none_or(|it| it.failover)
+    }
+
+    /// Whether this is the agent's copy of a slot that PostgreSQL would synchronize, which it does
+    /// not while that copy exists. Patroni may leave a permanent slot without `failover`.
+    pub fn is_superseded(
+        &self,
+        cluster: &Cluster,
+        running: &RunningServer,
+        slot: &SeenSlot,
+    ) -> bool {
+        let has_failover = self.of_consumers.contains_key(&slot.name)
+            || (cluster.leader_member()).is_some_and(|it| it.doc.pgherd.is_some());
+        running.in_recovery
+            && !slot.physical
+            && !slot.failover
+            && has_failover
+            && self.is_native(&slot.name, major_version(running))
     }
 }
 
@@ -58,7 +81,10 @@ pub fn wanted(
         is_default_upstream,
         keeps_for_later,
     };
-    let mut wants = WantedSlots::default();
+    let mut wants = WantedSlots {
+        keeps_own_copies: keeps_own_copies(view, cluster),
+        ..WantedSlots::default()
+    };
     finder.members(&mut wants);
     finder.absent_members(&mut wants, now);
     finder.permanent(&mut wants);
@@ -205,7 +231,8 @@ impl Finder<'_> {
         // A cascading standby would have to restart for its copies.
         let chain = upstream_chain(self.cluster, &me.name, &me.tags);
         let keeps_copies = me.tags.allows_promotion()
-            && chain.is_some_and(|it| self.view.settings.adopts_slot(it.is_empty()));
+            && chain.is_some()
+            && self.view.settings.adopts_slot(!wants.keeps_own_copies);
         if !self.is_default_upstream && !keeps_copies {
             return;
         }

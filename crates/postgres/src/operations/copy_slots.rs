@@ -52,7 +52,7 @@ pub async fn copy(
         if let Some(snapshot) = &files.snapshot {
             snapshots::save(server, snapshot)?;
         }
-        state_file::mark_as_synced(&mut files.state);
+        state_file::adapt_to_standby(&mut files.state, server.copies_slots());
         slot_files::write_slot(server, &name, &files.state)?;
         log::info!(
             "logical replication slot {name} was copied from {}",

@@ -187,17 +187,16 @@ async fn apply_change(
             let walsender =
                 Session::open_walsender(&server.current(), &own_address(server)).await?;
             slot_queries::enable_failover(&walsender, sessions.of(None).await?, name).await?;
-            let (purpose, setting) = match server.dynamic().settings.adopts_slots() {
-                true => (
-                    "its consumer waits for the synchronous standbys",
-                    "manage_synchronized_standby_slots",
-                ),
-                false => ("it survives a leader change", "failover_consumer_slots"),
+            let settings = &server.dynamic().settings;
+            let purpose = if settings.slots.permanent.contains_key(name) {
+                "PostgreSQL synchronizes it to the standbys"
+            } else if settings.adopts_slots() {
+                "its consumer waits for the synchronous standbys; \
+                 manage_synchronized_standby_slots: false disables this"
+            } else {
+                "it survives a leader change; failover_consumer_slots: false disables this"
             };
-            log::info!(
-                "set failover = true on replication slot {name}, so that {purpose}; {setting}: false \
-                 disables this"
-            );
+            log::info!("set failover = true on replication slot {name}, so that {purpose}");
             Ok(())
         }
         SlotChange::Advance {

@@ -1,4 +1,4 @@
-//! Accesses some fields of a slot's `state` file. PostgreSQL 11 to 19 have them at the same offsets.
+//! Accesses some fields of a slot's `state` file. PostgreSQL 11 to 18 have them at the same offsets.
 //! pgherd does not use a file with another format.
 
 use pgherd_types::{Lsn, Result, bail};
@@ -13,7 +13,7 @@ const SHORTEST: usize = 160;
 /// The checksum covers the rest of the file.
 const CHECKSUM: std::ops::Range<usize> = 4..8;
 const VERSION: usize = 8;
-/// The format of PostgreSQL 17 to 19, which adds the following two flags.
+/// The format of PostgreSQL 17 and 18, which adds the following two flags.
 const VERSION_WITH_FAILOVER: u32 = 5;
 const SYNCED: usize = 193;
 const FAILOVER: usize = 194;
@@ -44,10 +44,12 @@ pub(crate) fn retained_from(state: &[u8], name: &str) -> Result<Option<Lsn>> {
     Ok(Some(Lsn(u64::from_ne_bytes(bytes))).filter(|at| !at.is_zero()))
 }
 
-/// Turns the state of a failover slot into that of a copy which PostgreSQL synchronizes.
-pub(crate) fn mark_as_synced(state: &mut [u8]) {
-    if number(state, VERSION) == Some(VERSION_WITH_FAILOVER) && state.get(FAILOVER) == Some(&1) {
-        state[SYNCED] = 1;
+/// Adapts the state of a failover slot to a standby. PostgreSQL advances only a copy with both flags,
+/// and the agent only one with neither.
+pub(crate) fn adapt_to_standby(state: &mut [u8], is_synchronized: bool) {
+    if number(state, VERSION) == Some(VERSION_WITH_FAILOVER) && state.len() > FAILOVER {
+        let flag = u8::from(is_synchronized && state[FAILOVER] == 1);
+        (state[SYNCED], state[FAILOVER]) = (flag, flag);
         let checksum = crc32c::crc32c(&state[CHECKSUM.end..]);
         state[CHECKSUM].copy_from_slice(&checksum.to_ne_bytes());
     }

@@ -20,6 +20,9 @@ pub struct Consumer {
     seen: BTreeMap<Timeline, u64>,
     /// Timelines whose primary warned that the slot is not safe.
     warned: BTreeSet<Timeline>,
+    /// The cluster has been a standby cluster since the last promotion, and such a cluster keeps no
+    /// logical slots.
+    pub was_demoted: bool,
 }
 
 /// A consumer has received WAL that the new primary does not have.

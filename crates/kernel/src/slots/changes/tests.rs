@@ -107,6 +107,27 @@ fn missing_slots_are_created_but_logical_ones_only_on_a_primary() {
 }
 
 #[test]
+fn the_agents_copy_gives_way_to_that_of_postgresql_only_once_the_consumer_advances() {
+    let steps_at = |position| {
+        let case = at(with_cdc(replica()), "cdc", position)
+            .with_member("b", |it| it.pgherd = Some("2.0.0".into()))
+            .with_server(|it| it.server_version = 170_002);
+        steps(case, vec![cdc(500)]).contains(&"drop cdc".to_owned())
+    };
+    assert_eq!([500, 600].map(steps_at), [false, true]);
+}
+
+#[test]
+fn from_17_on_a_primary_sets_failover_on_a_permanent_slot_that_lacks_it() {
+    let steps_on = |version| {
+        let case = with_cdc(primary()).with_server(|it| it.server_version = version);
+        steps(case, vec![cdc(500)])
+    };
+    assert_eq!(steps_on(160_004), NOTHING);
+    assert_eq!(steps_on(170_002), ["enable failover of cdc"]);
+}
+
+#[test]
 fn the_slot_of_a_member_that_is_being_cloned_follows_its_streamed_wal() {
     let cloning = |case: Case, timeline: Timeline, position| {
         let wal = StreamedWal {

@@ -191,6 +191,28 @@ fn a_permanent_slot_is_copied_if_postgresql_does_not_complete_its_own_copy() {
 }
 
 #[test]
+fn a_cascading_standby_copies_slots_on_every_version_and_replaces_those_of_postgresql() {
+    let cascading = |slots| {
+        known(alone(case()), &["one"])
+            .with_view(|it| it.me.tags.replicatefrom = Some("c".into()))
+            .with_server(|it| (it.server_version, it.slots) = (170_002, slots))
+    };
+    let needs_copy = |slots| {
+        let (view, now) = cascading(slots).build();
+        let (cluster, running) = (view.cluster.get().unwrap(), view.running().unwrap());
+        needed_copy(&view, cluster, running, now.mono).is_some()
+    };
+    let synced = SeenSlot {
+        failover: true,
+        synced: true,
+        ..seen("one")
+    };
+    assert!(needs_copy(vec![]));
+    assert!(needs_copy(vec![synced]));
+    assert!(!needs_copy(vec![seen("one")]));
+}
+
+#[test]
 fn slots_are_not_copied_where_copying_does_not_apply() {
     for version in [100_020, 170_002] {
         check(

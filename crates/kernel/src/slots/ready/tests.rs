@@ -295,8 +295,12 @@ fn postgresql_17_reports_slot_safety_itself() {
             .build()
             .0
     };
+    let of_former_primary = SeenSlot {
+        failover: true,
+        ..slot(5)
+    };
     assert!(
-        cause(&newer(slot(5)), at(0))
+        cause(&newer(of_former_primary), at(0))
             .unwrap()
             .to_string()
             .contains("does not synchronize")
