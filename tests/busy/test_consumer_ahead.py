@@ -4,7 +4,7 @@ import contextlib
 import re
 import signal
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import psycopg
@@ -77,6 +77,10 @@ def is_unchecked(primary: Node) -> bool:
     return (primary.data_dir / "pg_replslot/feed/pgherd_unchecked").exists()
 
 
+def has_lease(primary: Node) -> bool:
+    return bool(re.search(rf"LEASE +ACTIVE +WRITE +{primary.agent.pid} ", Path("/proc/locks").read_text()))
+
+
 def is_recorded(primary: Node) -> bool:
     """Unlike the condition, the file is up to date as soon as the slot has been checked."""
     return (primary.store_dir.with_name("consumers_ahead") / "feed").exists()
@@ -112,7 +116,9 @@ def wait_for_copies(cluster: BusyCluster, primary: Node, is_native: bool = False
     cluster.wait_synchronous()
 
 
-def lose_primary_during_load(cluster: BusyCluster, subscriber: Subscriber, primary: Node, waits: bool) -> Node:
+def lose_primary_during_load(
+    cluster: BusyCluster, subscriber: Subscriber, primary: Node, waits: bool, await_successor: Callable[[], Node] | None = None
+) -> Node:
     """The standbys lack the load and the next rows when the power fails. Returns the new primary; the subscription is disabled."""
     before = len(subscriber.query(ORDERS))
     waiting = """SELECT count(*) FROM pg_stat_activity JOIN pg_replication_slots ON active_pid = pid
@@ -129,7 +135,7 @@ def lose_primary_during_load(cluster: BusyCluster, subscriber: Subscriber, prima
             wait_until("the subscriber has rows that no standby has", lambda: len(subscriber.query(ORDERS)) > before)
         with primary.vanished():
             subscriber.disable()
-            successor = cluster.wait_for_writes()
+            successor = (await_successor or cluster.wait_for_writes)()
             outage.close()
     assert successor is not primary
     return successor
@@ -187,7 +193,7 @@ def test_a_subscriber_that_was_ahead_receives_no_later_row_however_slow_the_agen
     primary = lose_primary_during_load(cluster, subscriber, former, waits=False)
     before = subscriber.query(ORDERS)
     unacknowledged = set(before) - set(primary.query(ORDERS))
-    wait_until("the slot is copied", lambda: "pgherd_kept_feed" in slots(primary))
+    wait_until("the agent holds the lease", lambda: has_lease(primary))
     # The subscriber would skip the first rows, and receive the last.
     for statement in (INSERT, BULK_LOAD, BULK_LOAD, INSERT):
         primary.query(statement)
@@ -207,7 +213,64 @@ def test_a_subscriber_that_was_ahead_receives_no_later_row_however_slow_the_agen
     (text,) = cluster.wait_for_problem(primary, "consumer_ahead", primary)
     assert subscriber.query(ORDERS) == before
     resume(subscriber, primary, text, unacknowledged)
-    wait_until("the lease has ended", lambda: not re.search(rf"LEASE .* {primary.agent.pid} ", Path("/proc/locks").read_text()))
+    wait_until("the lease has ended", lambda: not has_lease(primary))
+
+
+@pytest.mark.parametrize("cluster", [("quorum", 15)], ids=["quorum_pg15"], indirect=True)
+def test_a_subscriber_that_returns_before_the_agent_has_seen_the_promotion_is_refused(cluster, subscriber) -> None:
+    former = bootstrap(cluster, subscriber, **STRICT)
+    wait_for_copies(cluster, former)
+
+    def freeze_agent_during_promotion() -> Node:
+        def promoted() -> Node | None:
+            return next((node for node in cluster.others(former) if (node.data_dir / "pg_wal/00000002.history").exists()), None)
+
+        successor = wait_until("a standby begins a new timeline", promoted, interval=0.001)
+        successor.agent.send_signal(signal.SIGSTOP)
+        try:
+            before = subscriber.query(ORDERS)
+            wait_until("the promotion ends", lambda: not successor.scalar("SELECT pg_is_in_recovery()"))
+            unacknowledged.update(set(before) - set(successor.query(ORDERS)))
+            for statement in (INSERT, BULK_LOAD, BULK_LOAD, INSERT):
+                successor.query(f"SET synchronous_commit = local; {statement}")
+            subscriber.follow(successor)
+            log = subscriber.home / "postgres.log"
+            wait_until("the subscriber is refused, or has rows", lambda: "xid-pgherd" in log.read_text() or subscriber.query(ORDERS) != before)
+            assert subscriber.query(ORDERS) == before
+        finally:
+            successor.agent.send_signal(signal.SIGCONT)
+        return successor
+
+    unacknowledged: set[tuple] = set()
+    primary = lose_primary_during_load(cluster, subscriber, former, waits=False, await_successor=freeze_agent_during_promotion)
+    wait_until("the subscriber is stopped", lambda: slots(primary) == {"feed": "physical", "pgherd_kept_feed": "logical"})
+    assert cluster.assert_recovers() is primary
+    (text,) = cluster.wait_for_problem(primary, "consumer_ahead", primary)
+    resume(subscriber, primary, text, unacknowledged)
+
+
+@pytest.mark.parametrize("cluster", [("quorum", 15)], ids=["quorum_pg15"], indirect=True)
+def test_an_absent_consumer_prevents_neither_archiving_with_gzip_nor_a_restart(cluster) -> None:
+    archive = cluster.home / "archive"
+    parameters = {"wal_level": "logical", "archive_mode": "on", "archive_command": f"gzip -c %p > {archive}/%f"}
+    former = cluster.bootstrap(postgresql={"parameters": parameters})
+    former.query("SELECT pg_create_logical_replication_slot('feed', 'pgoutput')")
+    wait_for_copies(cluster, former)
+    with former.vanished():
+        primary = cluster.wait_for_writes()
+        wait_until("the agent holds the lease", lambda: has_lease(primary))
+        archive.mkdir()
+        chown_to_postgres(archive)
+        primary.query("SELECT pg_switch_wal()")
+        wait_until("the history file is archived", (primary.data_dir / "pg_wal/archive_status/00000002.history.done").exists)
+    assert cluster.assert_recovers() is primary
+
+    # As after a crash while consumers are refused.
+    standby = cluster.others(primary)[0]
+    wait_for_copies(cluster, primary)
+    (standby.data_dir / "pg_replslot/feed/xid-pgherd-checks-consumer").mkdir()
+    standby.kill_postmaster()
+    assert cluster.assert_recovers() is primary
 
 
 @pytest.mark.parametrize("cluster", [("quorum", 15)], ids=["quorum_pg15"], indirect=True)

@@ -3,6 +3,7 @@
 use crate::backup_keeper::on_thread;
 use pgherd_backup::{check_restore, run_restore_step, switch_wal};
 use pgherd_postgres::operations::unarchived_wal::{leave_copied_to_source, return_waiting};
+use pgherd_postgres::server::slot_barrier;
 use pgherd_postgres::{
     OperationControl, Outcome, Postgres, await_consumers, bootstrap, check_slot_copy,
     clone_by_basebackup, clone_from, clone_preferring_backup, compare_wal, copy_slots, follow,
@@ -117,7 +118,8 @@ async fn run(
             has_all_wal,
         } => {
             await_consumers(server, *has_all_wal);
-            promote(server, *timeline, *min_lsn, *switches_wal, control).await
+            let promoted = promote(server, *timeline, *min_lsn, *switches_wal, control).await;
+            promoted.inspect_err(|_| slot_barrier::lower_all(server))
         }
         Operation::Stop {
             mode: StopMode::Fast,

@@ -11,7 +11,7 @@
 //!   `long_statement`.
 //! - Background work: `standby_lag`, `paced_analysis`.
 //! - Files: `files`, `file_modes`, `flush`, `state_dir`, `entries`, `control_data`,
-//!   `archive_status`, `tree`.
+//!   `archive_status`, `slot_barrier`, `tree`.
 //! - PostgreSQL's log: `server_log`, `log_files`, `redaction`.
 //! - Shutdown: `archiving` detects the shutdown checkpoint, and `closed` prevents another start.
 
@@ -50,6 +50,7 @@ pub(crate) mod server_log;
 pub mod session;
 pub mod session_defaults;
 pub(crate) mod settings_mark;
+pub mod slot_barrier;
 pub(crate) mod standby_lag;
 pub(crate) mod standby_names;
 pub mod state_dir;

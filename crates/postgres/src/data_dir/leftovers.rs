@@ -3,7 +3,7 @@
 
 use crate::server::Postgres;
 use crate::server::file_modes::{GROUP_DIRECTORY, PRIVATE_DIRECTORY, directory_mode};
-use crate::server::files;
+use crate::server::{files, slot_barrier};
 use pgherd_postmaster::server_processes;
 use std::fmt::Display;
 use std::fs::{self, DirBuilder, Permissions};
@@ -41,6 +41,7 @@ pub(crate) fn repair(server: &Postgres) {
     if !dir.join("PG_VERSION").exists() {
         return;
     }
+    slot_barrier::lower_all(server);
     correct_mode(dir);
     protect_private_key(server, dir);
     create_missing_directories(dir, server.options.run_as);

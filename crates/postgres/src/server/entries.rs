@@ -8,6 +8,8 @@ use std::path::Path;
 /// The files of `slots/marks.rs`.
 pub(crate) const UNCHECKED_MARK: &str = "pgherd_unchecked";
 pub(crate) const AHEAD_MARK: &str = "pgherd_ahead";
+/// See `server/slot_barrier.rs`.
+pub(crate) const SLOT_BARRIER: &str = "xid-pgherd-checks-consumer";
 /// A directory in `pg_wal`; see `operations/unarchived_wal.rs`.
 pub(crate) const HELD_WAL: &str = "pgherd_unarchived";
 
@@ -166,7 +168,14 @@ pub(crate) fn is_server_file(path: &Path) -> bool {
             "replorigin_checkpoint" | "replorigin_checkpoint.tmp",
         ] => true,
         ["pg_replslot", _, name] => {
-            ["state", "state.tmp", UNCHECKED_MARK, AHEAD_MARK].contains(name)
+            [
+                "state",
+                "state.tmp",
+                UNCHECKED_MARK,
+                AHEAD_MARK,
+                SLOT_BARRIER,
+            ]
+            .contains(name)
                 || (name.starts_with("xid-") && has_extension(name, &["spill"]))
         }
         ["pg_stat" | "pg_stat_tmp", name] => {

@@ -9,7 +9,7 @@
 //! receiving changes.
 
 use crate::process::error::{Outcome, Tried};
-use crate::server::Postgres;
+use crate::server::{Postgres, slot_barrier};
 use crate::slots::consumer_gate::Gate;
 use crate::slots::consumer_reports::{Reports, Stored, publish, save};
 use crate::slots::consumer_stop;
@@ -179,7 +179,6 @@ async fn check(
     role: Option<Role>,
     progress: &mut Progress,
 ) -> Outcome<bool> {
-    // The gate writes into `pg_wal`, which an operation may replace once the primary has stopped.
     let applies =
         |gate: &Gate| matches!(&role, Some(Role::Primary(it)) if it.timeline == gate.timeline);
     progress.gate.take_if(|gate| !applies(gate));
@@ -207,13 +206,19 @@ async fn check(
         };
         return Ok(is_pending);
     };
-    progress.guard(server, &primary, &stored.unchecked);
     let guards = server.dynamic().settings.stops_consumers();
     let unreported = (stored.unchecked.iter()).filter(|it| !reports.contains_key(*it));
     let (kept, mut uncopied): (Vec<_>, Vec<_>) = unreported.partition(|it| stored.has_copy(it));
     progress.copied.extend(kept.iter().copied().cloned());
     uncopied.retain(|it| guards && progress.copied.insert((*it).clone()));
+    // The barriers from the promotion keep the slots from moving until the gate lowers them.
     consumer_stop::keep_changes(server, &uncopied).await;
+    progress.guard(server, &primary, &stored.unchecked);
+    if progress.gate.is_none() {
+        // An earlier agent may have left a barrier.
+        let server = server.clone();
+        spawn_blocking(move || slot_barrier::lower_all(&server)).await?;
+    }
     let is_pending = compare(server, &primary, &stored, progress).await? || is_pending;
     if let Some(slot) = kept.last().filter(|it| !progress.unstopped.contains(**it)) {
         let freed = consumer_stop::free_slot(server, slot).await;

@@ -6,7 +6,7 @@ use crate::server::entries::{AHEAD_MARK, UNCHECKED_MARK};
 use crate::server::file_modes::file_mode;
 use crate::server::reported_consumers::is_reported;
 use crate::server::state_dir::set_owner;
-use crate::server::{Postgres, files};
+use crate::server::{Postgres, files, slot_barrier};
 use crate::slots::state_file;
 use crate::sql::kept_changes::is_kept_copy;
 use std::fs::{self, File};
@@ -75,14 +75,15 @@ pub(super) fn is_logical(server: &Postgres, slot: &str) -> Option<bool> {
     Some(state_file::is_logical(&state))
 }
 
-/// Marks the slots whose consumers must be checked. Call this before a promotion, which must neither
-/// wait for a flush nor fail because of a mark.
+/// Marks the slots whose consumers must be checked, and raises their barriers. Call this before a
+/// promotion, which must neither wait for a flush nor fail because of a mark.
 ///
 /// With all WAL of the former primary, only a report from an earlier term can concern a consumer.
 pub fn await_consumers(server: &Postgres, has_all_wal: bool) {
     let may_be_ahead =
         |slot: &&String| !is_kept_copy(slot) && (!has_all_wal || is_reported(server, slot));
     for slot in logical_slots(server).iter().filter(may_be_ahead) {
+        slot_barrier::raise(server, slot);
         if let Err(cause) = Mark::Unchecked.set(server, slot) {
             log::warn!(
                 "{cause}; pgherd may not detect whether the consumer of the slot {slot} is ahead of \
