@@ -107,7 +107,7 @@ fn missing_slots_are_created_but_logical_ones_only_on_a_primary() {
 }
 
 #[test]
-fn the_agents_copy_gives_way_to_that_of_postgresql_only_once_the_consumer_advances() {
+fn the_agents_copy_is_dropped_for_that_of_postgresql_only_once_the_consumer_advances() {
     let steps_at = |position| {
         let case = at(with_cdc(replica()), "cdc", position)
             .with_member("b", |it| it.pgherd = Some("2.0.0".into()))
