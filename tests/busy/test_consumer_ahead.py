@@ -81,6 +81,11 @@ def has_lease(primary: Node) -> bool:
     return bool(re.search(rf"LEASE +ACTIVE +WRITE +{primary.agent.pid} ", Path("/proc/locks").read_text()))
 
 
+def is_held(primary: Node) -> bool:
+    pid = primary.scalar("SELECT active_pid FROM pg_replication_slots WHERE slot_name = 'feed'")
+    return bool(re.search(rf"BREAKER +READ +{pid} ", Path("/proc/locks").read_text()))
+
+
 def is_recorded(primary: Node) -> bool:
     """Unlike the condition, the file is up to date as soon as the slot has been checked."""
     return (primary.store_dir.with_name("consumers_ahead") / "feed").exists()
@@ -199,14 +204,10 @@ def test_a_subscriber_that_was_ahead_receives_no_later_row_however_slow_the_agen
         primary.query(statement)
     assert cluster.assert_recovers() is primary
 
-    def is_held() -> bool:
-        pid = primary.scalar("SELECT active_pid FROM pg_replication_slots WHERE slot_name = 'feed'")
-        return bool(re.search(rf"BREAKER +READ +{pid} ", Path("/proc/locks").read_text()))
-
     primary.agent.send_signal(signal.SIGSTOP)
     try:
         subscriber.follow(primary)
-        wait_until("the walsender is held, or has sent rows", lambda: is_held() or subscriber.query(ORDERS) != before)
+        wait_until("the walsender is held, or has sent rows", lambda: is_held(primary) or subscriber.query(ORDERS) != before)
     finally:
         primary.agent.send_signal(signal.SIGCONT)
     wait_until("the subscriber is stopped", lambda: slots(primary) == {"feed": "physical", "pgherd_kept_feed": "logical"})
@@ -223,9 +224,9 @@ def test_a_subscriber_that_returns_before_the_agent_has_seen_the_promotion_is_re
 
     def freeze_agent_during_promotion() -> Node:
         def promoted() -> Node | None:
-            return next((node for node in cluster.others(former) if (node.data_dir / "pg_wal/00000002.history").exists()), None)
+            return next((node for node in cluster.others(former) if not (node.data_dir / "standby.signal").exists()), None)
 
-        successor = wait_until("a standby begins a new timeline", promoted, interval=0.001)
+        successor = wait_until("a standby leaves recovery", promoted, interval=0.001)
         successor.agent.send_signal(signal.SIGSTOP)
         try:
             before = subscriber.query(ORDERS)
@@ -235,7 +236,7 @@ def test_a_subscriber_that_returns_before_the_agent_has_seen_the_promotion_is_re
                 successor.query(f"SET synchronous_commit = local; {statement}")
             subscriber.follow(successor)
             log = subscriber.home / "postgres.log"
-            wait_until("the subscriber is refused, or has rows", lambda: "xid-pgherd" in log.read_text() or subscriber.query(ORDERS) != before)
+            wait_until("the subscriber has connected", lambda: "xid-pgherd" in log.read_text() or is_held(successor) or subscriber.query(ORDERS) != before)
             assert subscriber.query(ORDERS) == before
         finally:
             successor.agent.send_signal(signal.SIGCONT)
