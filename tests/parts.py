@@ -130,6 +130,8 @@ GATE = (
         "clones.test_clone_continues_after_an_outage[member-45]",
         "bandwidth.test_commits_wait_for_a_standby_that_catches_up_after_a_failover",
         "link_faults.test_commits_resume_within_ttl_when_large_packets_vanish[three]",
+        "connections.test_standby_reconnects_before_the_primary_continues_without_it",
+        "stream_failures.test_cascading_replica_bypasses_an_unreachable_source",
     ),
     system(
         "net.clients",
