@@ -32,6 +32,8 @@ use std::path::{Path, PathBuf};
 
 /// An operation and the backup keeper would use the same temporary file.
 static SAVING: Mutex<()> = Mutex::new(());
+/// Either would take a held file that the other has moved for an archived one, and remove the copy.
+static MOVING: Mutex<()> = Mutex::new(());
 
 pub fn dir(server: &Postgres) -> PathBuf {
     server.options.backup_dir().join(UNARCHIVED)
@@ -153,6 +155,10 @@ pub fn save_held(server: &Postgres, control: &OperationControl) -> Outcome<()> {
     for file in files::entries(&held_dir(server))? {
         control.check_cancelled()?;
         let (path, name) = (file.path(), file.file_name().to_string_lossy().into_owned());
+        let _one_mover = MOVING.lock();
+        if !files::exists(&path)? {
+            continue;
+        }
         let saved = save(server, &path, &name);
         match files::exists(&path)? {
             true => saved.and_then(|()| remove_entry(&path))?,

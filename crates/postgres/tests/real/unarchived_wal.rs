@@ -92,6 +92,27 @@ async fn a_start_does_not_wait_until_wal_is_copied_to_another_volume() {
 }
 
 #[tokio::test]
+async fn held_wal_survives_when_an_operation_and_the_backlog_keeper_both_save_it() {
+    let dir = TestDir::new();
+    let other_volume = dir.on_another_file_system();
+    let mut options = options("a1", dir.path());
+    options.state_dir = Some(other_volume.path().join("state"));
+    options.free_bytes = |_| Ok(u64::MAX);
+    let (former, waiting) = crashed_primary(options).await;
+    let server = &former.server;
+    assert_eq!(unarchived_wal::hold_waiting(server), Ok(true));
+
+    std::thread::scope(|threads| {
+        for _ in 0..8 {
+            threads.spawn(|| unarchived_wal::save_held(server, &free()).unwrap());
+        }
+    });
+    let mut lost = waiting;
+    lost.retain(|name| !unarchived_wal::dir(server).join(name).exists());
+    assert_eq!(lost, [""; 0]);
+}
+
+#[tokio::test]
 async fn copied_wal_is_marked_as_archived_although_one_status_cannot_be_written() {
     let dir = TestDir::new();
     let (member, waiting) = crashed_primary(options("a1", dir.path())).await;
