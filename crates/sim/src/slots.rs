@@ -269,8 +269,10 @@ impl World {
                 self.trace.count("happened:logical slot created");
             }
             SlotChange::EnableFailover { name } => match number_of(name) {
-                Some(slot) if !in_recovery => data.logical.lacks_failover[slot] = false,
-                _ => self.fail(format!("slots: n{} alters its copy of {name}", n + 1)),
+                Some(slot) if !in_recovery && data.logical.lacks_failover[slot] => {
+                    data.logical.lacks_failover[slot] = false;
+                }
+                _ => self.fail(format!("slots: n{} alters the failover slot {name}", n + 1)),
             },
             SlotChange::Advance { name, to, .. } => {
                 let (Some(slot), end) = (number_of(name), data.wal_end) else {
