@@ -67,8 +67,8 @@ pub fn watchdog_timeout(device: &OwnedFd) -> Result<u64, Errno> {
     u64::try_from(seconds).map_err(|_| Errno::INVAL)
 }
 
-/// Until `file` is closed, every attempt to open it waits, for at most `fs.lease-break-time`. The
-/// first attempt sends `SIGIO` to this process, which must handle that signal.
+/// Until `file` is closed, every attempt to open it waits, for at most `fs.lease-break-time`, or fails
+/// with `O_NONBLOCK`. The first attempt sends `SIGIO` to this process, which must handle that signal.
 pub fn lease(file: &File) -> io::Result<()> {
     // SAFETY: F_SETLEASE takes an `int` by value, and accesses no memory
     match unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_WRLCK) } {
